@@ -57,7 +57,7 @@ pub fn read(path: &Path) -> Result<Option<Base>, ControllerError> {
     };
     let ConfigSource { document, contracts, .. } = source;
 
-    let routes = document.routes.iter().map(|route| route.name.as_str());
+    let routes = document.route_names().map(|name| name.as_str());
     let upstreams = document.upstreams.iter().map(|upstream| upstream.name.as_str());
     let listeners = document.listeners.iter().map(|listener| listener.name.as_str());
     let quotas = document.quotas.iter().map(|quota| quota.name.as_str());

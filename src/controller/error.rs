@@ -13,7 +13,7 @@ use loader::input::InputError;
 pub enum ControllerError {
     #[error("{file}: {source}")]
     Manifest { file: String, source: ManifestError },
-    #[error("The manifests have no Gateway, HTTPRoute, GRPCRoute, Ingress or RoutePolicy.")]
+    #[error("The manifests have no Gateway, route, Ingress or RoutePolicy.")]
     NothingToCheck,
     #[error("--config: the directory has no .yaml or .json files.")]
     EmptyConfiguration,

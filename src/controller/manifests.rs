@@ -23,7 +23,8 @@ use crate::routing_options::RoutingOptions;
 use crate::{base, system};
 
 /// The kinds that belong to one controller.
-const SERVED_KINDS: [Kind; 4] = [Kind::Gateway, Kind::HttpRoute, Kind::GrpcRoute, Kind::Ingress];
+const SERVED_KINDS: [Kind; 6] =
+    [Kind::Gateway, Kind::HttpRoute, Kind::GrpcRoute, Kind::TlsRoute, Kind::TcpRoute, Kind::Ingress];
 
 #[derive(clap::Args)]
 pub struct Options {

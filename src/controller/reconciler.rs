@@ -341,7 +341,7 @@ impl<'a> Reconciler<'a> {
         health.metrics.lock().revisions += 1;
         tracing::info!(
             revision = active.revision,
-            routes = active.document.routes.len(),
+            routes = active.document.route_names().count(),
             took = ?started.elapsed(),
             "applied the configuration"
         );

@@ -9,6 +9,9 @@ pub struct RoutingOptions {
     /// Who gets a host that the Ingresses of several namespaces name, unless a team reserves it.
     #[arg(long, value_enum, default_value_t = HostSharingFlag::Exclusive)]
     host_sharing: HostSharingFlag,
+    /// Honor the annotation `ssl-passthrough` of Ingresses.
+    #[arg(long)]
+    ssl_passthrough: bool,
     /// The profile of routes whose policy names none.
     #[arg(long, value_enum, default_value_t = ProfileFlag::Transparent)]
     profile: ProfileFlag,
@@ -43,6 +46,12 @@ impl RoutingOptions {
             ProfileFlag::Transparent => Profile::Transparent,
             ProfileFlag::Strict => Profile::Strict,
         };
-        Settings { host_sharing, profile, connections_max: self.connections_max, ..Settings::default() }
+        Settings {
+            host_sharing,
+            ssl_passthrough: self.ssl_passthrough,
+            profile,
+            connections_max: self.connections_max,
+            ..Settings::default()
+        }
     }
 }

@@ -74,6 +74,14 @@ impl BackendError {
     }
 }
 
+/// What the gateway sends to a backend.
+pub(crate) enum Transport {
+    /// `tls` is in the syntax of the configuration.
+    Http { tls: Option<Value> },
+    /// The client's bytes. A BackendTLSPolicy and the `appProtocol` do not apply.
+    Tcp,
+}
+
 /// The source of one endpoint set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServicePort {
@@ -161,7 +169,8 @@ impl Backend {
     /// on its settings.
     pub(crate) fn upstream(&self) -> (String, Value) {
         // The Gateway API requires it, whatever the profile.
-        let mut upstream = json!({"preserve_host": true});
+        let is_tcp = self.settings.get("protocol").is_some_and(|protocol| protocol == "tcp");
+        let mut upstream = if is_tcp { json!({}) } else { json!({"preserve_host": true}) };
         let mut own = self.settings.clone();
         own.extend(self.is_http2.then(|| ("protocol".to_owned(), json!("http2"))));
         let name = if own.is_empty() {
@@ -177,23 +186,17 @@ impl Backend {
 }
 
 impl Builder<'_> {
-    pub(crate) fn backend(
-        &self,
-        namespace: &str,
-        name: &str,
-        wanted: &PortRef,
-    ) -> Result<Backend, BackendError> {
-        self.backend_with_tls(namespace, name, wanted, None)
-    }
-
-    /// The upstream's keys for TLS. A BackendTLSPolicy replaces the `requested` verification, and keeps the
+    /// The upstream's keys for a transport. A BackendTLSPolicy replaces the requested verification, and keeps the
     /// client certificate.
-    fn tls_settings(
+    fn transport_settings(
         &self,
         service: &ObjectKey,
         port_name: &str,
-        requested: Option<Value>,
+        transport: Transport,
     ) -> Result<Map<String, Value>, BackendError> {
+        let Transport::Http { tls: requested } = transport else {
+            return Ok(Map::from_iter([("protocol".to_owned(), json!("tcp"))]));
+        };
         let Some(policy) = self.backend_tls.of(service, port_name) else {
             return Ok(Map::from_iter(requested.map(|tls| ("tls".to_owned(), tls))));
         };
@@ -208,19 +211,19 @@ impl Builder<'_> {
         Ok(Map::from_iter([("tls".to_owned(), tls)]))
     }
 
-    /// `tls` is in the syntax of the configuration.
-    pub(crate) fn backend_with_tls(
+    pub(crate) fn backend(
         &self,
         namespace: &str,
         name: &str,
         wanted: &PortRef,
-        tls: Option<Value>,
+        transport: Transport,
     ) -> Result<Backend, BackendError> {
+        let is_tcp = matches!(transport, Transport::Tcp);
         let service = ObjectKey::new(Kind::Service, namespace, name);
         let spec = match self.objects.get(Kind::Service, namespace, name).map(|object| &object.spec) {
             Some(Spec::Service(spec)) => spec,
             None if self.settings.assumes_references => {
-                let settings = self.tls_settings(&service, &wanted.to_string(), tls)?;
+                let settings = self.transport_settings(&service, &wanted.to_string(), transport)?;
                 let workload = Workload::WithoutSelector(service.clone());
                 let port =
                     ServicePort { service, number: wanted.to_string(), name: String::new(), fallback: None };
@@ -238,14 +241,17 @@ impl Builder<'_> {
             return Err(BackendError::NoPort(service, wanted.clone()));
         };
 
-        let mut settings = self.tls_settings(&service, &port.name, tls)?;
+        let mut settings = self.transport_settings(&service, &port.name, transport)?;
         if let Some(host) = &external_name {
-            let url = origin(settings.contains_key("tls"), host, port.target_number().unwrap_or(port.port));
+            let number = port.target_number().unwrap_or(port.port);
+            let url = origin(settings.contains_key("tls"), host, number);
+            let url = if is_tcp { url.trim_start_matches("http://") } else { &url };
             settings.insert("endpoints".to_owned(), url.into());
         }
 
         let protocol = port.app_protocol.as_deref().unwrap_or("http").to_ascii_lowercase();
         let is_http2 = match protocol.strip_prefix("kubernetes.io/").unwrap_or(&protocol) {
+            _ if is_tcp => false,
             "https" | "wss" | "grpcs" | "tls" | "h2" if !settings.contains_key("tls") => {
                 return Err(BackendError::Tls(service));
             }

@@ -105,7 +105,7 @@ impl Budget {
 
         // Each resource, its bound, and how much of it the base uses.
         let bounds = [
-            (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),
+            (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.route_names().count()),
             (Resource::Upstreams, GatewayConfiguration::UPSTREAMS_MAX, base.upstreams.len()),
             (Resource::Quotas, GatewayConfiguration::QUOTAS_MAX, base.quotas.len()),
             (Resource::Regexes, Pattern::ALL_MAX, regexes),

@@ -9,6 +9,7 @@ mod placement;
 mod policy_warnings;
 mod profile;
 mod routes;
+mod tcp_routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -16,12 +17,13 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
-use config::listener::{HostClientCertificates, Listener, VirtualHost};
+use config::listener::{HostClientCertificates, Listener, ListenerProtocol, VirtualHost};
 use config::protocol::Feature;
 use serde_json::Value;
 
 use self::bypass::UnroutedRules;
 use self::routes::GeneratedRoutes;
+use self::tcp_routes::GeneratedTcpRoutes;
 use crate::backend_tls_policy::BackendTlsPolicies;
 use crate::budget::{Budget, LimitExceeded, Portion, Resource};
 use crate::certificate::Certificate;
@@ -39,6 +41,15 @@ use crate::reference_grant::ReferenceGrants;
 use crate::service::{self, DesiredService};
 use crate::spec::builtin::ServiceSpec;
 use crate::validation::{RouteValidator, json_bytes};
+
+/// What a listener of the configuration serves.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum ListenerMode {
+    Http,
+    /// It can also pass TLS through.
+    Https,
+    Tcp,
+}
 
 pub(crate) struct Builder<'a> {
     pub objects: &'a Objects,
@@ -72,6 +83,7 @@ pub(crate) struct Builder<'a> {
     ports: Ports,
     listeners: BTreeMap<ListenerName, Listener>,
     routes: GeneratedRoutes,
+    tcp_routes: GeneratedTcpRoutes,
     statuses: Vec<StatusUpdate>,
     events: BTreeSet<Event>,
 }
@@ -116,6 +128,7 @@ impl<'a> Builder<'a> {
             ports,
             listeners: BTreeMap::new(),
             routes: GeneratedRoutes::new(base),
+            tcp_routes: GeneratedTcpRoutes::default(),
             statuses: Vec::new(),
             events: BTreeSet::new(),
         }
@@ -126,7 +139,7 @@ impl<'a> Builder<'a> {
         &mut self,
         gateway: Option<&ObjectKey>,
         public_port: u16,
-        is_tls: bool,
+        mode: ListenerMode,
     ) -> Result<ListenerName, LimitExceeded> {
         let number = public_port.to_string();
         let name = match gateway {
@@ -145,12 +158,13 @@ impl<'a> Builder<'a> {
         let port = self.ports.allocate(name.as_str(), gateway.map(|key| key.namespace.as_str()), targeted)?;
         self.service_ports.entry(service).or_default().insert(public_port, port);
 
+        let is_tcp = mode == ListenerMode::Tcp;
         let listener = Listener {
             name: name.clone(),
             port,
-            protocol: Default::default(),
-            public_port: Some(public_port),
-            tls: is_tls,
+            protocol: if is_tcp { ListenerProtocol::Tcp } else { ListenerProtocol::Http },
+            public_port: (!is_tcp).then_some(public_port),
+            tls: mode == ListenerMode::Https,
             hosts: BTreeMap::new(),
         };
         self.listeners.insert(name.clone(), listener);
@@ -267,6 +281,11 @@ impl<'a> Builder<'a> {
 
     pub(crate) fn finish(mut self) -> Translation {
         let mut configuration = self.base.clone();
+        configuration.tcp_routes.extend(self.take_tcp_routes());
+        // The virtual hosts of a TCP listener have only assigned hosts to the listeners of its Gateway.
+        for listener in self.listeners.values_mut().filter(|it| it.protocol == ListenerProtocol::Tcp) {
+            listener.hosts.clear();
+        }
         for listener in std::mem::take(&mut configuration.listeners) {
             self.listeners.entry(listener.name.clone()).or_insert(listener);
         }

@@ -1,6 +1,7 @@
 //! Gateway: one listener of the configuration for each of its ports, and a Service.
 
 pub(crate) mod listener;
+mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
+use std::net::IpAddr;
 
 use config::listener::Listener;
 use config::team::Team;
@@ -32,6 +33,11 @@ pub(crate) fn is_valid(pattern: &str) -> bool {
     let name = pattern.strip_prefix("*.").unwrap_or(pattern);
     let is_normal = config::host::normalize(name).is_some_and(|normal| normal == name);
     pattern == ANY || (is_normal && pattern.len() <= 253 && !name.starts_with('['))
+}
+
+/// Whether a TCP route can match `pattern`. A TLS client sends no server name for an IP address.
+pub(crate) fn is_server_name(pattern: &str) -> bool {
+    pattern != ANY && is_valid(pattern) && pattern.parse::<IpAddr>().is_err()
 }
 
 /// Whether `pattern` matches all that `host` matches.

@@ -16,6 +16,7 @@ mod external_auth;
 mod headers;
 mod host_paths;
 mod nested_locations;
+mod passthrough;
 mod protections;
 mod rate_limits;
 mod regex_path;
@@ -33,6 +34,7 @@ mod virtual_hosts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use config::protocol::Feature;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -108,12 +110,13 @@ impl Ingresses {
             report(&ingress.object, &ingress.annotations, builder);
             hosts.keep_active(ingress, builder);
         }
-        for mut ingress in parsed {
-            hosts.claim(&mut ingress, builder);
-            if !ingress.paths.is_empty() {
-                ingresses.admitted.insert(ingress.object.key.clone(), ingress);
-            }
+        for ingress in &mut parsed {
+            hosts.claim(ingress, builder);
         }
+        parsed.retain(|ingress| !ingress.paths.is_empty());
+        hosts.choose_passthroughs(&parsed, builder);
+        ingresses.admitted.extend(parsed.into_iter().map(|ingress| (ingress.object.key.clone(), ingress)));
+
         hosts.report_conflicts(builder);
         hosts.add_to_listeners(builder);
         hosts.report_missing_certificates(builder);
@@ -173,7 +176,8 @@ impl Ingresses {
 
 impl Ingress {
     fn parse(object: &Arc<Object>, classes: &IngressClasses, builder: &mut Builder<'_>) -> Option<Self> {
-        let mut annotations = Annotations::parse(&object.metadata.annotations);
+        let may_pass_tls = builder.settings.ssl_passthrough && builder.supports(Feature::TcpRoutes);
+        let mut annotations = Annotations::parse(&object.metadata.annotations, may_pass_tls);
         let spec = IngressSpec::deserialize(object.raw_spec())
             .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
             .ok()?;

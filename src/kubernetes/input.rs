@@ -63,6 +63,8 @@ pub struct Settings {
     /// The IngressClasses that are meant to have the address of that Service.
     pub ingress_classes: BTreeSet<String>,
     pub host_sharing: HostSharing,
+    /// Whether the annotation `ssl-passthrough` is honored.
+    pub ssl_passthrough: bool,
     /// This and `connections_max` apply unless a policy overrides them.
     pub profile: Profile,
     pub connections_max: Option<u32>,
@@ -90,6 +92,7 @@ impl Default for Settings {
             ingress_service: IngressExposure::default(),
             ingress_classes: BTreeSet::from(["quorumgate".to_owned()]),
             host_sharing: HostSharing::default(),
+            ssl_passthrough: false,
             profile: Profile::Transparent,
             connections_max: None,
             is_namespaced: false,

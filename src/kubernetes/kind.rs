@@ -41,6 +41,8 @@ kinds! {
     Gateway = "Gateway", "gateways", GATEWAY_GROUP;
     HttpRoute = "HTTPRoute", "httproutes", GATEWAY_GROUP;
     GrpcRoute = "GRPCRoute", "grpcroutes", GATEWAY_GROUP;
+    TlsRoute = "TLSRoute", "tlsroutes", GATEWAY_GROUP;
+    TcpRoute = "TCPRoute", "tcproutes", GATEWAY_GROUP;
     ReferenceGrant = "ReferenceGrant", "referencegrants", GATEWAY_GROUP;
     BackendTlsPolicy = "BackendTLSPolicy", "backendtlspolicies", GATEWAY_GROUP;
     RoutePolicy = "RoutePolicy", "routepolicies", "quorumgate.dev";
@@ -49,6 +51,9 @@ kinds! {
 }
 
 impl Kind {
+    /// The kinds that attach to Gateways.
+    pub const ROUTES: [Self; 4] = [Self::HttpRoute, Self::GrpcRoute, Self::TlsRoute, Self::TcpRoute];
+
     /// The version to request from the API server.
     pub fn version(self) -> &'static str {
         match self {

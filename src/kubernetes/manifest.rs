@@ -88,7 +88,7 @@ fn resembles_core_kind(api_version: &str, name: &str, object: &Value) -> bool {
 
 /// Whether a kind that the translator does not know cannot be that of another project either.
 fn is_misspelled(api_version: &str, name: &str) -> bool {
-    const OTHER_GATEWAY_KINDS: [&str; 4] = ["TCPRoute", "TLSRoute", "UDPRoute", "ListenerSet"];
+    const OTHER_GATEWAY_KINDS: [&str; 2] = ["UDPRoute", "ListenerSet"];
     let group = api_version.split('/').next().unwrap_or_default().to_ascii_lowercase();
     if group == Kind::Gateway.group() || group == Kind::RoutePolicy.group() {
         return !OTHER_GATEWAY_KINDS.contains(&name);

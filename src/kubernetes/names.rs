@@ -49,6 +49,7 @@ pub fn base_of(mut merged: GatewayConfiguration) -> GatewayConfiguration {
     merged.upstreams.retain(|upstream| !is_generated(upstream.name.as_str()));
     merged.quotas.retain(|quota| !is_generated(quota.name.as_str()));
     merged.routes.retain(|route| !is_generated(route.name.as_str()));
+    merged.tcp_routes.retain(|route| !is_generated(route.name.as_str()));
     merged
 }
 

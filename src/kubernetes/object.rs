@@ -78,8 +78,7 @@ impl Object {
         metadata.annotations.retain(|name, _| match kind {
             Kind::Service | Kind::Ingress | Kind::IngressClass => !name.starts_with("kubectl.kubernetes.io/"),
             Kind::Gateway => resembles_annotation(name) || cert_manager::names_issuer(name),
-            Kind::HttpRoute | Kind::GrpcRoute => resembles_annotation(name),
-            _ => false,
+            _ => Kind::ROUTES.contains(&kind) && resembles_annotation(name),
         });
         let status = object.get_mut("status").map(Value::take).unwrap_or_default();
         Self { key, metadata, status, spec }

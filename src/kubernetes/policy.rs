@@ -79,6 +79,13 @@ pub(crate) enum PolicyError {
     SharedIdentityHeaders,
     #[error("The policies of a namespace may name at most {IDENTITY_NAMES_MAX} claims and identity headers.")]
     TooManyNames,
+    #[error(
+        "`spec.{0}` cannot apply to connections, which the gateway does not read. They can have `access: \
+         public`, `ip_restriction` and `quotas`."
+    )]
+    NeedsHttp(String),
+    #[error("An annotation also sets `{0}`. Remove one of them.")]
+    AlsoInAnnotation(String),
     #[error(transparent)]
     Limit(#[from] LimitExceeded),
 }

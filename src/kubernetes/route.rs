@@ -1,8 +1,9 @@
-//! HTTPRoute and GRPCRoute: attaches a route to its Gateways, adds its rules, and sets its status.
+//! Attaches a route of any kind to its Gateways, adds its rules, and sets its status.
 
 mod attachment;
 mod filters;
 mod rules;
+mod tcp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::condition::{
     self, ACCEPTED, Cause, PARTIALLY_INVALID, PROGRAMMED, RESOLVED_REFS, StatusCondition,
 };
 use crate::gateway::Gateways;
-use crate::object::{Object, ObjectKey};
+use crate::object::{Kind, Object, ObjectKey};
 use crate::policy;
 use crate::rule::{ListenerHosts, Rule, RuleError, RuleProblem};
 use crate::spec::Spec;
@@ -61,6 +62,9 @@ impl<'a> AddedRoute<'a> {
         }
 
         let report = match &spec.body.0 {
+            Ok(body) if matches!(object.key.kind, Kind::TlsRoute | Kind::TcpRoute) => {
+                tcp::add_rule(object, body, union(attachments.iter().map(|it| &it.hosts)), builder)
+            }
             Ok(body) => add_rules(object, body, &attachments, builder),
             Err(error) => {
                 // The unreadable rules may be protected, so other routes must not serve their requests.

@@ -1,4 +1,4 @@
-//! A routing rule, as HTTPRoute, GRPCRoute and Ingress have it, and its form in the syntax of the
+//! A routing rule, as routes and Ingresses have it, and its form in the syntax of the
 //! configuration.
 
 mod matching;
@@ -285,7 +285,19 @@ impl Rule {
         Some(handling)
     }
 
-    fn forward(&self, handling: &mut Handling) {
+    /// The keys of a TCP route. `None` if the rule has nowhere to send its connections.
+    pub(crate) fn tcp_handling(&self) -> Option<Handling> {
+        self.targets().next()?;
+        let mut handling = Handling::without_action();
+        self.distribute(&mut handling);
+        for (key, value) in &self.settings {
+            handling.route[key] = value.clone();
+        }
+        Some(handling)
+    }
+
+    /// Sets `upstream` or `split`.
+    fn distribute(&self, handling: &mut Handling) {
         // By upstream. The unusable backends share the key `None`.
         let mut weights: BTreeMap<Option<String>, u64> = BTreeMap::new();
         for (backend, weight) in self.backends.iter().filter(|(_, weight)| *weight > 0) {
@@ -303,7 +315,10 @@ impl Rule {
             });
             handling.route["split"] = json!({"by": "request", "branches": Value::from_iter(branches)});
         }
+    }
 
+    fn forward(&self, handling: &mut Handling) {
+        self.distribute(handling);
         if let Some((backend, percentage)) = &self.mirror {
             let upstream = handling.add_upstream(backend);
             handling.route["mirror"] =

@@ -40,7 +40,9 @@ impl Spec {
             Kind::ConfigMap => Ok(Self::Entries(builtin::Entries::of_config_map(object))),
             Kind::GatewayClass => read(spec).map(Self::GatewayClass),
             Kind::Gateway => read(spec).map(Self::Gateway),
-            Kind::HttpRoute | Kind::GrpcRoute => read(spec).map(Self::Route),
+            Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
+                read(spec).map(Self::Route)
+            }
             Kind::ReferenceGrant => read(spec).map(Self::ReferenceGrant),
             Kind::BackendTlsPolicy => read(spec).map(Self::BackendTlsPolicy),
             Kind::RoutePolicy | Kind::IngressClass | Kind::Ingress => Ok(Self::Raw(spec.clone())),

@@ -10,6 +10,7 @@ mod policies;
 mod profiles;
 mod routes;
 mod statuses;
+mod tcp_routes;
 
 use config::action::Action;
 use config::gateway::GatewayConfiguration;
@@ -70,6 +71,18 @@ fn manifest(kind: Kind, id: &str, fields: &str) -> String {
         "\n---\n{{apiVersion: {version}, kind: {kind}, metadata: {{namespace: '{namespace}', name: {name}}}, \
          {fields}}}\n"
     )
+}
+
+/// Where a connection with this server name goes: an upstream's name without its hash, `closed`, or `none`.
+pub(crate) fn connect(translation: &Translation, host: &str) -> String {
+    let routes = &translation.configuration.tcp_routes;
+    let by_host = crate::hosts::enclosing(host)
+        .find_map(|pattern| routes.iter().find(|route| route.matches.hosts.iter().any(|it| *it == pattern)));
+    let Some(route) = by_host.or_else(|| routes.iter().find(|route| route.matches.hosts.is_empty())) else {
+        return "none".to_owned();
+    };
+    let upstream = route.action.upstreams().next().and_then(|name| name.as_str().rsplit_once("--"));
+    upstream.map_or("closed", |(readable, _)| readable).to_owned()
 }
 
 /// Stands in for the API server and the controller.

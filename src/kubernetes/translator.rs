@@ -39,7 +39,7 @@ impl Translator {
         let mut gateways = Gateways::new(&mut builder);
 
         let mut routes = Vec::new();
-        for object in objects.oldest_first(&[Kind::HttpRoute, Kind::GrpcRoute, Kind::Ingress]) {
+        for object in objects.oldest_first(&[&Kind::ROUTES[..], &[Kind::Ingress]].concat()) {
             match (object.key.kind, &object.spec) {
                 (Kind::Ingress, Spec::Malformed(_)) => {}
                 (Kind::Ingress, _) => ingresses.add(object, &mut builder),

@@ -15,6 +15,7 @@ use config::ids::{EndpointSetName, PlanName, QuotaName, UpstreamName};
 use config::quota::{LimitValue, Plan, Quota};
 use config::route::{Charge, Route};
 use config::route_defaults::{DefaultKey, RouteDefaults};
+use config::tcp_route::{TcpAction, TcpRoute};
 use config::upstream::Upstream;
 use router::compile::{Source, compile};
 use serde_json::{Map, Value, json};
@@ -22,6 +23,7 @@ use state::ids::Revision;
 use state::secret::SecretKey;
 
 use crate::policy::Policy;
+use crate::rule::Handling;
 
 /// The name of the route and its listener during validation.
 const PLACEHOLDER: &str = "kubernetes.placeholder";
@@ -36,7 +38,12 @@ impl InvalidRoute {
         let Some(mut first) = diagnostics.into_iter().find(|it| it.severity == Severity::Error) else {
             return Ok(());
         };
-        first.path = first.path.trim_start_matches("routes[0]").trim_start_matches('.').to_owned();
+        first.path = first
+            .path
+            .trim_start_matches("tcp_")
+            .trim_start_matches("routes[0]")
+            .trim_start_matches('.')
+            .to_owned();
         Err(Self(first.summary()))
     }
 }
@@ -231,6 +238,33 @@ impl RouteValidator {
         }
 
         Ok(RouteTemplate::new(route, parsed.upstreams, parsed.quotas))
+    }
+
+    /// A TCP route that still needs its name and its match, and its equivalent with the upstreams. `context`
+    /// defines its quotas.
+    pub(crate) fn tcp_route(
+        &self,
+        handling: Handling,
+        context: &GatewayConfiguration,
+    ) -> Result<(TcpRoute, RouteTemplate), InvalidRoute> {
+        let Handling { mut route, upstreams, bindings, .. } = handling;
+        route["name"] = PLACEHOLDER.into();
+        route["match"] = json!({"listeners": [PLACEHOLDER]});
+        let listeners = json!({PLACEHOLDER: {"port": 1, "protocol": "tcp"}});
+        let source = json!({"listeners": listeners, "upstreams": upstreams, "tcp_routes": [route]});
+
+        let mut parsed = parse(&config::export::to_yaml(context), &source.to_string())?;
+        let mut route = parsed.tcp_routes.remove(0);
+        parsed.upstreams.retain(|upstream| upstream.name.as_str().starts_with(PLACEHOLDER));
+
+        let template =
+            RouteTemplate::new(route.to_route(), parsed.upstreams, Vec::new()).bind(&bindings, &self.base);
+        route.action = match template.route.action.clone() {
+            Action::Upstream(name) => TcpAction::Upstream(name),
+            Action::Split(split) => TcpAction::Split(split),
+            _ => unreachable!("a TCP route has no other action"),
+        };
+        Ok((route, template))
     }
 }
 

@@ -7,7 +7,6 @@ use config::quota::KeyPart;
 use config::upstream::{Balance, HashBy};
 
 use super::Builder;
-use super::drafts::Draft;
 use crate::object::{Kind, ObjectKey};
 use crate::output::Event;
 use crate::validation::RouteTemplate;
@@ -16,12 +15,12 @@ impl Builder<'_> {
     pub(super) fn warn_of_hidden_address<'d>(
         &mut self,
         key: &ObjectKey,
-        mut drafts: impl Iterator<Item = &'d Draft>,
+        mut templates: impl Iterator<Item = &'d RouteTemplate>,
     ) {
         if !self.hides_client_address(key.kind) {
             return;
         }
-        let Some(effect) = drafts.find_map(|draft| self.effect_of_hidden_address(&draft.template)) else {
+        let Some(effect) = templates.find_map(|template| self.effect_of_hidden_address(template)) else {
             return;
         };
         let Some(object) = self.objects.get(key.kind, &key.namespace, &key.name) else { return };

@@ -113,7 +113,9 @@ impl Builder<'_> {
 
     /// The guards that a route for `pattern` needs.
     pub(super) fn guards(&self, listener: &ListenerName, pattern: &str) -> Vec<Placement> {
-        group(HostSource::Guard, [(listener.clone(), self.reserved.below(pattern).cloned().collect())].into())
+        // An HTTP route must not name a host that is passed through.
+        let hosts = self.reserved.below(pattern).filter(|host| !self.is_passed_through(listener, host));
+        group(HostSource::Guard, [(listener.clone(), hosts.cloned().collect())].into())
     }
 }
 

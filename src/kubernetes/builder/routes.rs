@@ -21,7 +21,7 @@ use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::names::{self, Digest};
 use crate::object::{Kind, Object, ObjectKey};
 use crate::rule::{Handling, ListenerHosts, Precedence, Rule, RuleError, RuleMatch, RuleProblem};
-use crate::validation::json_bytes;
+use crate::validation::{RouteTemplate, json_bytes};
 
 /// The greater value wins.
 type Rank = (HostSource, Reverse<i32>, Precedence);
@@ -147,7 +147,10 @@ impl Builder<'_> {
         self.charge(&object.namespace, attempt.portion(), &groups)?;
         problems.extend(self.routes.insert(object, &groups)?);
         self.routes.guarded.extend(wildcards);
-        self.warn_of_hidden_address(object, groups.iter().flat_map(|group| &group.drafts));
+        self.warn_of_hidden_address(
+            object,
+            groups.iter().flat_map(|group| &group.drafts).map(|it| &*it.template),
+        );
         Ok(problems)
     }
 
@@ -228,7 +231,7 @@ impl Builder<'_> {
 
 impl GeneratedRoutes {
     pub(super) fn new(base: &GatewayConfiguration) -> Self {
-        Self { names: base.routes.iter().map(|route| route.name.clone()).collect(), ..Self::default() }
+        Self { names: base.route_names().cloned().collect(), ..Self::default() }
     }
 
     /// Adds all routes or none. Returns the rules that older objects shadow.
@@ -260,7 +263,7 @@ impl GeneratedRoutes {
             let draft = &group.drafts[0];
             self.quotas.extend(draft.template.quotas.iter().map(|quota| (quota.name.clone(), quota.clone())));
             if !draft.template.upstreams.is_empty() {
-                self.add_upstreams(rule, draft);
+                self.add_upstreams(rule, &draft.template);
                 self.forwarding.push(ForwardingRule {
                     object: object.clone(),
                     hosts: rule.hosts.clone(),
@@ -277,8 +280,12 @@ impl GeneratedRoutes {
         Ok(shadowed)
     }
 
-    fn add_upstreams(&mut self, rule: &Rule, draft: &Draft) {
-        for (upstream, _) in &draft.template.upstreams {
+    pub(super) fn has_upstream(&self, name: &UpstreamName) -> bool {
+        self.upstreams.contains_key(name)
+    }
+
+    pub(super) fn add_upstreams(&mut self, rule: &Rule, template: &RouteTemplate) {
+        for (upstream, _) in &template.upstreams {
             self.upstreams.entry(upstream.name.clone()).or_insert_with(|| upstream.clone());
         }
         for backend in rule.connected_backends() {

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use config::ids::ListenerName;
+use config::protocol::Feature;
 use serde_json::{Value, json};
 
+use super::protocol::{Protocol, conflict};
 use crate::budget::LimitExceeded;
-use crate::builder::Builder;
+use crate::builder::{Builder, ListenerMode};
 use crate::cert_manager;
 use crate::condition::{self, ACCEPTED, CONFLICTED, Cause, PROGRAMMED, RESOLVED_REFS, StatusCondition};
 use crate::hosts::ANY;
-use crate::input::Settings;
 use crate::kind::GATEWAY_GROUP;
 use crate::object::{Kind, Object, ObjectKey, Objects};
 use crate::spec::gateway::{FromNamespaces, GatewayBody, ListenerSpec};
 use crate::spec::{Isolated, ObjectRef, refers_to};
 
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-const ROUTE_KINDS: [Kind; 2] = [Kind::HttpRoute, Kind::GrpcRoute];
 
 pub(crate) struct GatewayListener<'a> {
     pub spec: &'a ListenerSpec,
@@ -30,6 +30,8 @@ pub(crate) struct GatewayListener<'a> {
     pub attached_routes: usize,
     /// The oldest accepted route that lists each host name.
     pub first_routes: BTreeMap<String, ObjectKey>,
+    /// The hosts of the HTTPS listeners on its port, whether or not they are valid.
+    pub https_hosts: Vec<&'a str>,
     conflict: Option<Cause>,
     unresolved: Vec<Cause>,
     kinds: Vec<Kind>,
@@ -39,7 +41,7 @@ pub(crate) struct GatewayListener<'a> {
 impl<'a> GatewayListener<'a> {
     pub(super) fn new(
         gateway: &Object,
-        body: &GatewayBody,
+        body: &'a GatewayBody,
         spec: &'a ListenerSpec,
         builder: &mut Builder<'_>,
     ) -> Self {
@@ -51,11 +53,24 @@ impl<'a> GatewayListener<'a> {
             builder.check_certificate_hosts(gateway, &host.0, &certificates);
             cert_manager::check_solver_host(gateway, &host.0, builder);
         }
-        let kinds = resolve_route_kinds(spec, &mut unresolved);
+        let mut kinds = resolve_route_kinds(spec, &mut unresolved);
+        if conflict.is_some() && !Protocol::of(spec).is_some_and(Protocol::is_http) {
+            kinds.clear();
+        }
+
+        // The API requires the reason `ProtocolConflict` for two TLS modes on one port.
+        let invalid = validate(spec, body, builder).err();
+        let rejection = if Protocol::of(spec) == Some(Protocol::TlsTerminate) {
+            conflict.clone().or(invalid)
+        } else {
+            invalid.or_else(|| conflict.clone())
+        };
+        let https = body.listeners.iter().filter(|other| other.port == spec.port && is_https(other));
 
         Self {
             spec,
-            rejection: validate(spec, body, builder.settings).err().or_else(|| conflict.clone()),
+            rejection,
+            https_hosts: https.map(host_of).collect(),
             serving: None,
             node_failure: None,
             attached_routes: 0,
@@ -68,7 +83,7 @@ impl<'a> GatewayListener<'a> {
     }
 
     pub(crate) fn host(&self) -> &'a str {
-        self.spec.hostname.as_ref().map_or(ANY, |hostname| &hostname.0)
+        host_of(self.spec)
     }
 
     /// Evaluates `allowedRoutes`.
@@ -159,7 +174,7 @@ fn resolve_route_kinds(spec: &ListenerSpec, unresolved: &mut Vec<Cause>) -> Vec<
         .map(|entry| Kind::in_group(entry.group.as_deref().unwrap_or(GATEWAY_GROUP), &entry.kind))
         .collect();
 
-    let mut kinds = if has_supported_protocol(spec) { ROUTE_KINDS.to_vec() } else { Vec::new() };
+    let mut kinds = Protocol::of(spec).map_or(&[][..], Protocol::route_kinds).to_vec();
     if !requested.is_empty() {
         kinds.retain(|kind| requested.contains(&Some(*kind)));
     }
@@ -167,7 +182,8 @@ fn resolve_route_kinds(spec: &ListenerSpec, unresolved: &mut Vec<Cause>) -> Vec<
     if !requested.iter().all(|kind| kind.is_some_and(|kind| kinds.contains(&kind))) {
         unresolved.push(Cause::new(
             "InvalidRouteKinds",
-            "Only HTTPRoute and GRPCRoute are supported, on HTTP and HTTPS listeners.",
+            "HTTP and HTTPS listeners support HTTPRoute and GRPCRoute, TLS listeners in the mode Passthrough \
+             support TLSRoute, and TCP listeners support TCPRoute.",
         ));
     }
     kinds
@@ -214,37 +230,63 @@ fn open_port(
     group: &[&mut GatewayListener<'_>],
     builder: &mut Builder<'_>,
 ) -> Result<ListenerName, LimitExceeded> {
-    let name = builder.open_listener(Some(gateway), group[0].spec.port.get(), is_https(group[0].spec))?;
+    let mut accepted = group.iter().filter(|listener| listener.rejection.is_none());
+    let mode = accepted.find_map(|listener| match Protocol::of(listener.spec)? {
+        Protocol::Http => Some(ListenerMode::Http),
+        Protocol::Https => Some(ListenerMode::Https),
+        _ => None,
+    });
+
+    let port = group[0].spec.port.get();
+    let name = builder.open_listener(Some(gateway), port, mode.unwrap_or(ListenerMode::Tcp))?;
     for listener in group {
         let certificates =
             if listener.rejection.is_none() { listener.certificates.clone() } else { Vec::new() };
         builder.add_virtual_host(&name, &gateway.namespace, listener.host(), certificates)?;
+        if listener.rejection.is_none() && Protocol::of(listener.spec) == Some(Protocol::TlsPassthrough) {
+            builder.pass_through(&name, listener.host());
+        }
     }
     Ok(name)
+}
+
+fn host_of(spec: &ListenerSpec) -> &str {
+    spec.hostname.as_ref().map_or(ANY, |hostname| &hostname.0)
 }
 
 fn is_https(spec: &ListenerSpec) -> bool {
     spec.protocol == "HTTPS"
 }
 
-fn has_supported_protocol(spec: &ListenerSpec) -> bool {
-    spec.protocol == "HTTP" || is_https(spec)
-}
-
-fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> Result<(), Cause> {
-    if !has_supported_protocol(spec) {
+fn validate(spec: &ListenerSpec, gateway: &GatewayBody, builder: &Builder<'_>) -> Result<(), Cause> {
+    let Some(protocol) = Protocol::of(spec) else {
         return Err(Cause::new(
             "UnsupportedProtocol",
-            format_args!("Protocol {} is not supported. Use HTTP or HTTPS.", spec.protocol),
+            format_args!("Protocol {} is not supported. Use HTTP, HTTPS, TLS or TCP.", spec.protocol),
         ));
+    };
+    if protocol == Protocol::TlsTerminate {
+        return Err(Cause::unsupported("The protocol TLS needs `tls.mode: Passthrough`."));
+    }
+    if !protocol.is_http() && !builder.supports(Feature::TcpRoutes) {
+        return Err(Cause::new(
+            "UnsupportedProtocol",
+            format_args!("Protocol {} is available once all gateway nodes are upgraded.", spec.protocol),
+        ));
+    }
+    if protocol == Protocol::Tcp && spec.hostname.is_some() {
+        return Err(Cause::unsupported("A TCP listener has no `hostname`. Use the protocol TLS."));
     }
 
     if is_https(spec) && gateway.tls.validates_clients_on(spec.port.get()) {
         return Err(Cause::unsupported("Client certificate validation (`tls.frontend`) is not supported."));
     }
     if let Some(tls) = &spec.tls {
-        if !is_https(spec) || tls.mode.as_ref().is_some_and(|mode| mode != "Terminate") {
-            return Err(Cause::unsupported("`tls` needs the protocol HTTPS and the mode Terminate."));
+        let terminates = is_https(spec) && tls.mode.as_ref().is_none_or(|mode| mode == "Terminate");
+        if !terminates && protocol != Protocol::TlsPassthrough {
+            return Err(Cause::unsupported(
+                "`tls` needs the protocol HTTPS and the mode Terminate, or TLS and Passthrough.",
+            ));
         }
         if let Some(option) = tls.options.keys().next() {
             return Err(Cause::unsupported(format_args!("The TLS option {option} is not supported.")));
@@ -256,7 +298,7 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> 
         (FromNamespaces::Selector, None) => Err(Cause::unsupported("`from: Selector` needs a `selector`.")),
         (FromNamespaces::Selector, Some(Isolated(Err(error)))) => Err(Cause::unsupported(error)),
         (FromNamespaces::Selector, Some(Isolated(Ok(selector))))
-            if settings.is_namespaced && selector.keys().any(|key| key != NAME_LABEL) =>
+            if builder.settings.is_namespaced && selector.keys().any(|key| key != NAME_LABEL) =>
         {
             Err(Cause::unsupported(format_args!(
                 "With `controller.watchNamespaces`, the labels of namespaces are unknown. Select them by \
@@ -265,22 +307,6 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> 
         }
         _ => Ok(()),
     }
-}
-
-fn conflict(spec: &ListenerSpec, all: &[ListenerSpec]) -> Option<Cause> {
-    let on_port = all.iter().filter(|other| other.port == spec.port && other.name != spec.name);
-    let mut rivals = on_port.filter(|other| has_supported_protocol(spec) && has_supported_protocol(other));
-    if let Some(other) = rivals.clone().find(|other| other.protocol != spec.protocol) {
-        return Some(Cause::new(
-            "ProtocolConflict",
-            format_args!("Listener {} uses the same port for {}.", other.name, other.protocol),
-        ));
-    }
-    let other = rivals.find(|other| other.hostname == spec.hostname)?;
-    Some(Cause::new(
-        "HostnameConflict",
-        format_args!("Listener {} has the same port and host name.", other.name),
-    ))
 }
 
 fn certificate(gateway: &Object, reference: &ObjectRef, builder: &mut Builder<'_>) -> Result<String, Cause> {

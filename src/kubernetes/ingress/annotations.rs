@@ -50,6 +50,8 @@ pub(super) struct Annotations {
     pub aliases: Vec<String>,
     /// `service-upstream`.
     pub uses_cluster_ip: bool,
+    /// `ssl-passthrough`, if the installation allows it.
+    pub passes_tls: bool,
     pub https_redirect: HttpsRedirect,
     uses_regex: bool,
     rewrite_target: Option<String>,
@@ -68,7 +70,7 @@ pub(super) struct Annotations {
 }
 
 impl Annotations {
-    pub fn parse(all: &BTreeMap<String, String>) -> Self {
+    pub fn parse(all: &BTreeMap<String, String>, may_pass_tls: bool) -> Self {
         let mut parser = AnnotationParser { unread: BTreeMap::new(), result: Self::default() };
         for (key, value) in all {
             let value = value.trim();
@@ -90,6 +92,9 @@ impl Annotations {
         parser.result.aliases = server_alias::parse(&mut parser);
         parser.result.snippet = Snippet::of_paths(&mut parser);
         parser.result.server_snippet = Snippet::of_hosts(&mut parser).map(Arc::new);
+        if may_pass_tls && parser.result.canary.is_none() {
+            parser.result.passes_tls = parser.boolean("ssl-passthrough") == Some(true);
+        }
         parser.redirects();
         parser.forwarding();
         parser.request_buffering();
@@ -132,6 +137,15 @@ impl Annotations {
     /// Whether the paths of the Ingress respond with 500.
     pub fn is_closed(&self) -> bool {
         self.untranslated.values().any(|it| matches!(it, Handling::ClosePaths(_) | Handling::CloseHosts(_)))
+    }
+
+    /// Whether it has a protection that works only if the gateway terminates TLS.
+    pub fn needs_requests(&self) -> bool {
+        let mut snippets = self.server_snippet.as_deref().into_iter().chain([&self.snippet]);
+        self.protections.needs_requests()
+            || self.client_auth.is_some()
+            || self.is_closed()
+            || snippets.any(|snippet| snippet.response.is_some() || !snippet.locations.is_empty())
     }
 
     /// Whether the requests for its paths must not reach another Ingress. A `return` often hides a path.
@@ -201,9 +215,9 @@ impl<'a> AnnotationParser<'a> {
     }
 
     pub fn boolean(&mut self, name: &str) -> Option<bool> {
-        // ingress-nginx uses the default, which for these two can leave a path unprotected.
+        // ingress-nginx uses the default, which for these can leave a path unprotected.
         let advice = "Write \"true\" or \"false\".";
-        let may_protect = matches!(name, "force-ssl-redirect" | "use-regex");
+        let may_protect = matches!(name, "force-ssl-redirect" | "use-regex" | "ssl-passthrough");
         let if_invalid = if may_protect { Handling::ClosePaths(advice) } else { Handling::Ignore(advice) };
         self.value(name, if_invalid, |value| match value.to_ascii_lowercase().as_str() {
             "true" | "t" | "1" => Some(true),

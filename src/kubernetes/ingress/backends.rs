@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::spec::IngressBackend;
 use super::{Ingress, backend_tls};
-use crate::backend::{Backend, Workload};
+use crate::backend::{Backend, Transport, Workload};
 use crate::builder::Builder;
 use crate::cert_manager;
 use crate::object::{Kind, Object, ObjectKey};
@@ -112,6 +112,6 @@ pub(super) fn resolve(
         tls.inspect_err(|error| builder.error(object, "InvalidCertificateRef", error)).ok()?
     };
 
-    let found = builder.backend_with_tls(namespace, &service.name, &service.port(), tls);
+    let found = builder.backend(namespace, &service.name, &service.port(), Transport::Http { tls });
     found.inspect_err(|error| builder.error(object, error.reason(), error)).ok()
 }

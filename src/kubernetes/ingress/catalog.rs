@@ -112,8 +112,8 @@ const CATALOG: &[(&str, Handling)] = &[
     (
         "ssl-passthrough",
         Handling::CloseHosts(
-            "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service \
-             verifies client certificates, give it a load balancer of its own instead.",
+            "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. Or let the platform \
+             team set `controller.sslPassthrough: true`, which applies once all nodes are upgraded.",
         ),
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),

@@ -13,6 +13,7 @@ use super::basic_auth::BasicAuth;
 use super::catalog::Handling;
 use super::external_auth::{AuthUrlError, ExternalAuth};
 use super::nested_locations::NestingError;
+use super::passthrough::PassthroughError;
 use super::rate_limits::RateLimits;
 use super::{AdmittedIngresses, Ingress};
 use crate::budget::{LimitExceeded, Portion, Resource};
@@ -48,6 +49,8 @@ pub(super) enum ProtectionError {
     AuthUrl(#[from] AuthUrlError),
     #[error(transparent)]
     Location(#[from] NestingError),
+    #[error(transparent)]
+    Passthrough(#[from] PassthroughError),
     #[error(transparent)]
     Policy(#[from] PolicyError),
     #[error("Both an annotation and the RoutePolicy set `{0}`. Remove one of them.")]
@@ -131,6 +134,11 @@ impl Protections {
         !self.restricts_clients() && self.limits.is_empty()
     }
 
+    /// Whether it has more than IP lists.
+    pub fn needs_requests(&self) -> bool {
+        self.has_authentication() || !self.limits.is_empty()
+    }
+
     fn restricts_clients(&self) -> bool {
         self.has_authentication() || !self.allow.is_empty() || !self.deny.is_empty()
     }
@@ -139,7 +147,7 @@ impl Protections {
         self.basic_auth.is_some() || self.external_auth.is_some()
     }
 
-    fn ip_restriction(&self) -> Option<Value> {
+    pub fn ip_restriction(&self) -> Option<Value> {
         match (&self.allow[..], &self.deny[..]) {
             ([], []) => None,
             ([], deny) => Some(json!({"deny": deny})),

@@ -17,7 +17,7 @@ use super::snippet::LOCATIONS_MAX;
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::variables::PathVariables;
 use super::virtual_hosts::{IngressHost, IngressHosts};
-use super::{AdmittedIngresses, Ingress, backend_tls, backends, headers, nested_locations};
+use super::{AdmittedIngresses, Ingress, backend_tls, backends, headers, nested_locations, passthrough};
 use crate::builder::Builder;
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
@@ -98,6 +98,11 @@ impl HostTranslator<'_, '_> {
             return;
         }
 
+        if let Some(chosen) = self.host.passed_to() {
+            self.pass_through(paths, *chosen == ingress.object.key);
+            return;
+        }
+
         if let Some(root) = &ingress.annotations.app_root
             && !ingress.annotations.is_closed()
             && self.host.direct_response().is_none()
@@ -108,6 +113,28 @@ impl HostTranslator<'_, '_> {
 
         self.add_server_locations(!paths.is_empty() || ingress.spec.default_backend.is_some());
         self.serve_paths(paths, all);
+    }
+
+    /// The host's TLS goes to the Service of one Ingress, and its plain HTTP is redirected there.
+    fn pass_through(&mut self, paths: &[IngressPath], is_chosen: bool) {
+        let is_used = |path: &IngressPath| {
+            path.is_acme_solver() || (is_chosen && path.text() == "/" && path.backend.canary.is_none())
+        };
+        if !paths.iter().all(is_used) {
+            let message = format!(
+                "With `ssl-passthrough`, one Service gets all of {}, so other paths and canaries are unused.",
+                self.name
+            );
+            self.builder.warn(&self.ingress.object, "Shadowed", message);
+        }
+        if !is_chosen {
+            return;
+        }
+
+        let hosts = BTreeMap::from([(self.hosts.https.clone(), BTreeSet::from([self.name.to_owned()]))]);
+        passthrough::add_route(self.ingress, self.name, hosts, self.builder);
+        let redirect = self.https_redirect(&self.rule("/", everything(), DEFAULT_BACKEND_TIER));
+        self.rules.push(Rule { is_auxiliary: false, ..redirect });
     }
 
     /// Adds the rules of the paths and of the default backend, with the protections of the Ingress.
@@ -158,16 +185,17 @@ impl HostTranslator<'_, '_> {
         }
     }
 
-    /// A rule on both listeners, without an action.
+    /// A rule without an action, on both listeners unless the host is passed through.
     fn rule(&self, id: &str, path: PathMatch, tier: i32) -> Rule {
         let mut settings = Map::new();
         if self.name.starts_with("*.") {
             settings.insert("single_label_wildcards".into(), true.into());
         }
-        let listeners = [&self.hosts.http, &self.hosts.https];
+        let https = self.host.passed_to().is_none().then_some(&self.hosts.https);
+        let listeners = https.into_iter().chain([&self.hosts.http]);
         Rule {
             id: format!("{}{id}", self.name),
-            hosts: BTreeMap::from(listeners.map(|it| (it.clone(), BTreeSet::from([self.name.to_owned()])))),
+            hosts: listeners.map(|it| (it.clone(), BTreeSet::from([self.name.to_owned()]))).collect(),
             matches: vec![RuleMatch { path, settings, ..RuleMatch::default() }],
             tier,
             ..Rule::default()
@@ -340,6 +368,11 @@ impl HostTranslator<'_, '_> {
         paths: &[IngressPath],
         all: &AdmittedIngresses,
     ) -> Result<ResolvedProtections, ProtectionError> {
+        if self.ingress.annotations.passes_tls
+            && let Some(Err(error)) = &self.host.passthrough
+        {
+            return Err(error.clone().into());
+        }
         nested_locations::check(self.nested_locations(), self.ingress, paths)?;
         if let Some(own) = &self.ingress.annotations.client_auth
             && self.host.client_auth.as_ref().is_none_or(|of_host| of_host.settings != own.settings)

@@ -3,6 +3,7 @@
 mod annotations;
 mod installation;
 mod locations;
+mod passthrough;
 mod protections;
 mod redirects;
 mod routing;

@@ -10,13 +10,14 @@ use config::ids::ListenerName;
 
 use super::client_certificates::ClientAuth;
 use super::direct_response::DirectResponse;
+use super::passthrough::{self, PassthroughError};
 use super::regex_path::literal_prefix;
 use super::snippet::Snippet;
 use super::spec::{IngressPath, IngressTls, PathType};
 use super::tls::tls_entries;
 use super::{Ingress, nested_locations};
 use crate::budget::LimitExceeded;
-use crate::builder::Builder;
+use crate::builder::{Builder, ListenerMode};
 use crate::hosts::{ANY, enclosing, wildcard_of};
 use crate::input::HostSharing;
 use crate::object::{Object, ObjectKey};
@@ -37,6 +38,8 @@ pub(super) struct IngressHost {
     pub has_regex: bool,
     /// An Ingress with an unsupported annotation that protects the whole host.
     pub closed_by: Option<ObjectKey>,
+    /// The Ingress whose Service gets its TLS connections, if any has `ssl-passthrough`.
+    pub passthrough: Option<Result<ObjectKey, PassthroughError>>,
     /// The literal prefixes of the paths with access restrictions, in lower case.
     restricted: BTreeSet<String>,
     /// The paths that are not exact.
@@ -53,8 +56,8 @@ pub(super) struct IngressHosts {
 
 impl IngressHosts {
     pub fn open(builder: &mut Builder<'_>) -> Result<Self, LimitExceeded> {
-        let http = builder.open_listener(None, 80, false)?;
-        let https = builder.open_listener(None, 443, true)?;
+        let http = builder.open_listener(None, 80, ListenerMode::Http)?;
+        let https = builder.open_listener(None, 443, ListenerMode::Https)?;
         Ok(Self { http, https, hosts: BTreeMap::new(), conflicts: Vec::new() })
     }
 
@@ -92,6 +95,24 @@ impl IngressHosts {
             }
         }
         ingress.paths.retain(|host, _| claimed.contains(host));
+    }
+
+    /// Call it after all claims.
+    pub fn choose_passthroughs(&mut self, oldest_first: &[Ingress], builder: &mut Builder<'_>) {
+        let mut users: BTreeMap<&String, Vec<&Ingress>> = BTreeMap::new();
+        for ingress in oldest_first {
+            for host in ingress.paths.keys() {
+                users.entry(host).or_default().push(ingress);
+            }
+        }
+
+        for (name, host) in &mut self.hosts {
+            host.passthrough = users.get(name).and_then(|users| passthrough::choose(name, users));
+            if host.passed_to().is_some() {
+                host.without_secret = None;
+                builder.pass_through(&self.https, name);
+            }
+        }
     }
 
     /// Says where the requests go instead. Call it after all claims.
@@ -206,6 +227,7 @@ impl IngressHost {
             has_tls: false,
             has_regex: false,
             closed_by: None,
+            passthrough: None,
             restricted: BTreeSet::new(),
             prefixes: BTreeSet::new(),
         }
@@ -265,6 +287,14 @@ impl IngressHost {
                 builder.error(object, "UnsupportedAnnotation", message);
                 self.closed_by.get_or_insert_with(|| object.key.clone());
             }
+        }
+    }
+
+    /// The Ingress whose Service gets its TLS connections.
+    pub fn passed_to(&self) -> Option<&ObjectKey> {
+        match (&self.passthrough, &self.closed_by) {
+            (Some(Ok(ingress)), None) => Some(ingress),
+            _ => None,
         }
     }
 

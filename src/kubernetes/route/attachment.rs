@@ -34,6 +34,10 @@ enum Mismatch {
     Hostname,
     Reserved(String),
     OtherKind(ObjectKey),
+    /// A TLSRoute cannot match this host.
+    NoServerName(String),
+    /// This wildcard of a TLSRoute covers the host of an HTTPS listener.
+    CoversHttps(String),
 }
 
 impl Mismatch {
@@ -51,6 +55,16 @@ impl Mismatch {
                 let error = RuleError::ReservedHost(host.clone());
                 Cause::new(error.reason(), error)
             }
+            Self::NoServerName(host) => Cause::unsupported(format_args!(
+                "A TLSRoute cannot match {host}. List host names in `hostnames`."
+            )),
+            Self::CoversHttps(host) => Cause::new(
+                "HostnameConflict",
+                format_args!(
+                    "{host} would take the host of an HTTPS listener on the same port. List each host to \
+                     pass through."
+                ),
+            ),
             Self::OtherKind(older) => Cause::new(
                 "HostnameConflict",
                 format_args!(
@@ -89,7 +103,13 @@ impl<'a> Attachment<'a> {
         for (index, listener) in gateway.listeners.iter().enumerate() {
             match attachment.attach(route, hostnames, listener, builder) {
                 Ok(()) => attachment.listeners.push(index),
-                Err(mismatch) => closest = closest.max(mismatch),
+                Err(mismatch) => {
+                    // Another listener may accept the route, which would hide this error.
+                    if matches!(mismatch, Mismatch::NoServerName(_) | Mismatch::CoversHttps(_)) {
+                        attachment.report(route, &mismatch, builder);
+                    }
+                    closest = closest.max(mismatch);
+                }
             }
         }
         if attachment.listeners.is_empty() || !attachment.contested.is_empty() {
@@ -141,6 +161,10 @@ impl<'a> Attachment<'a> {
             });
         }
 
+        if route.key.kind == Kind::TlsRoute {
+            usable.iter().try_for_each(|host| check_passthrough(host, listener))?;
+        }
+
         // Only equal, listed names conflict. Otherwise one route without `hostnames` would block all routes
         // of the other kind.
         let mut older = usable.iter().filter_map(|host| listener.first_routes.get(*host));
@@ -168,6 +192,17 @@ impl<'a> Attachment<'a> {
     fn report(&self, route: &Object, mismatch: &Mismatch, builder: &mut Builder<'_>) {
         builder.report(route, [&mismatch.cause().within(&self.gateway)]);
     }
+}
+
+/// The gateway passes a connection through before it looks for an HTTP route, however close that one's host.
+fn check_passthrough(host: &str, listener: &GatewayListener<'_>) -> Result<(), Mismatch> {
+    if !hosts::is_server_name(host) {
+        return Err(Mismatch::NoServerName(host.to_owned()));
+    }
+    if listener.https_hosts.iter().any(|served| *served != host && hosts::covers(host, served)) {
+        return Err(Mismatch::CoversHttps(host.to_owned()));
+    }
+    Ok(())
 }
 
 fn listed_hosts<'a>(hostnames: &'a [Hostname], listener: &'a str) -> impl Iterator<Item = &'a str> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::units::{parse_duration, show_duration};
 use serde_json::{Value, json};
 
-use crate::backend::{Backend, PortRef};
+use crate::backend::{Backend, PortRef, Transport};
 use crate::builder::Builder;
 use crate::condition::Cause;
 use crate::object::{Kind, Object, ObjectKey};
@@ -131,27 +131,11 @@ impl RuleConverter<'_> {
 
     /// Records the cause if the reference is invalid.
     pub(super) fn backend(&mut self, reference: &BackendRef) -> Option<Backend> {
-        self.resolve(reference).map_err(|cause| self.unresolved.push(cause)).ok()
-    }
-
-    fn resolve(&mut self, reference: &BackendRef) -> Result<Backend, Cause> {
-        let name = &reference.name;
-        if !refers_to(Kind::Service, &reference.group, &reference.kind) {
-            return Err(Cause::new(
-                "InvalidKind",
-                format_args!("Backend {name} must be a Service of the core group."),
-            ));
-        }
-        let namespace = reference.namespace.as_ref().unwrap_or(&self.route.namespace);
-        self.builder.grants.check(self.route, Kind::Service, namespace, name)?;
-        self.rule.services.push(ObjectKey::new(Kind::Service, namespace, name));
-        let port = reference
-            .port
-            .ok_or_else(|| Cause::new("BackendNotFound", format_args!("Backend {name} needs a `port`.")))?;
-        let backend = self.builder.backend(namespace, name, &PortRef::Number(port));
-        let mut backend = backend.map_err(|error| Cause::new(error.reason(), error))?;
+        let transport = Transport::Http { tls: None };
+        let backend = resolve(self.route, reference, transport, &mut self.rule.services, self.builder);
+        let mut backend = backend.map_err(|cause| self.unresolved.push(cause)).ok()?;
         backend.is_http2 |= self.route.kind == Kind::GrpcRoute;
-        Ok(backend)
+        Some(backend)
     }
 
     /// A request that timed out is not retried, so the shorter timeout decides. `0s` means none.
@@ -173,6 +157,32 @@ impl RuleConverter<'_> {
         }
         Ok(())
     }
+}
+
+/// Adds the Service to `services` if the route may use it, whether or not it exists.
+pub(super) fn resolve(
+    route: &ObjectKey,
+    reference: &BackendRef,
+    transport: Transport,
+    services: &mut Vec<ObjectKey>,
+    builder: &Builder<'_>,
+) -> Result<Backend, Cause> {
+    let name = &reference.name;
+    if !refers_to(Kind::Service, &reference.group, &reference.kind) {
+        return Err(Cause::new(
+            "InvalidKind",
+            format_args!("Backend {name} must be a Service of the core group."),
+        ));
+    }
+    let namespace = reference.namespace.as_ref().unwrap_or(&route.namespace);
+    builder.grants.check(route, Kind::Service, namespace, name)?;
+    services.push(ObjectKey::new(Kind::Service, namespace, name));
+
+    let port = reference
+        .port
+        .ok_or_else(|| Cause::new("BackendNotFound", format_args!("Backend {name} needs a `port`.")))?;
+    let backend = builder.backend(namespace, name, &PortRef::Number(port), transport);
+    backend.map_err(|error| Cause::new(error.reason(), error))
 }
 
 fn suits(spec: &MatchSpec, kind: Kind) -> bool {

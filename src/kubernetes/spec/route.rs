@@ -1,4 +1,4 @@
-//! HTTPRoute and GRPCRoute, which differ only in a few fields.
+//! HTTPRoute and GRPCRoute, which differ only in a few fields. TLSRoute and TCPRoute have a part of them.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

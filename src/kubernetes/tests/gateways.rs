@@ -26,7 +26,10 @@ fn an_invalid_listener_has_the_reason_of_the_api_and_is_not_programmed() {
     ));
 
     for (listener, r#type, expected) in [
-        ("{name: a, port: 80, protocol: TCP}", "Accepted", "False UnsupportedProtocol"),
+        ("{name: a, port: 80, protocol: UDP}", "Accepted", "False UnsupportedProtocol"),
+        ("{name: a, port: 80, protocol: TCP}", "Accepted", "False ProtocolConflict"),
+        ("{name: a, port: 81, protocol: TCP, hostname: a.test}", "Accepted", "False UnsupportedValue"),
+        ("{name: a, port: 81, protocol: TLS, tls: {mode: Terminate}}", "Accepted", "False UnsupportedValue"),
         ("{name: a, port: 80, protocol: HTTP}", "Conflicted", "True HostnameConflict"),
         ("{name: a, port: 80, protocol: HTTPS}", "Conflicted", "True ProtocolConflict"),
         ("{name: a, port: 81, protocol: HTTP, tls: {}}", "Accepted", "False UnsupportedValue"),
@@ -185,7 +188,7 @@ fn a_certificate_for_another_host_gets_a_warning() {
 fn an_invalid_edit_keeps_the_address_in_the_status() {
     let mut cluster = TestCluster::new("");
     cluster.reconcile();
-    for listeners in ["", "{name: a, port: 80, protocol: TCP}"] {
+    for listeners in ["", "{name: a, port: 80, protocol: UDP}"] {
         cluster.gateway("infra/web", listeners);
         assert_eq!(status(&cluster.translate(), "web")["addresses"][0]["value"], "192.0.2.1");
     }

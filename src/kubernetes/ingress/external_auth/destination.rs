@@ -8,7 +8,7 @@ use config::web_url::WebUrl;
 use serde_json::json;
 
 use super::local_url::{claimants, reaches_catch_all, resembles_site, serving_path};
-use crate::backend::{BackendError, PortRef};
+use crate::backend::{BackendError, PortRef, Transport};
 use crate::builder::Builder;
 use crate::external_host::{is_remote_name, origin};
 use crate::ingress::regex_path::has_operators;
@@ -80,8 +80,12 @@ pub(super) fn find(
         }
         // As in ingress-nginx, the certificate is not verified, unless the Service has a BackendTLSPolicy.
         let tls = url.is_secure.then(|| json!({"verify": false, "server_name": url.host}));
-        let backend =
-            builder.backend_with_tls(&service.namespace, &service.name, &PortRef::Number(url.port), tls)?;
+        let backend = builder.backend(
+            &service.namespace,
+            &service.name,
+            &PortRef::Number(url.port),
+            Transport::Http { tls },
+        )?;
         return Ok(AuthService::Service(Box::new(backend)));
     }
 
