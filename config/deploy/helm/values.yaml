@@ -39,8 +39,8 @@ gateway:
 controller:
   # Changing this value restarts the voters.
   enabled: false
-  # Turn the controller on or off, or change `className`, `hostSharing`, `watchNamespaces` or `gateway.config`, even if that breaks routes.
-  # Set it for one upgrade only.
+  # Turn the controller on or off, or change `className`, `hostSharing`, `sslPassthrough`, `watchNamespaces` or `gateway.config`, even if that
+  # breaks routes. Set it for one upgrade only.
   allowRouteLoss: false
   # The name of the GatewayClass and the IngressClass, and the prefix of the ClusterRoles. Each release needs its own.
   className: quorumgate
@@ -51,6 +51,8 @@ controller:
   # If the Ingresses of several namespaces name one host: `exclusive` gives all of its requests to the first namespace, and `merge` gives
   # each its own paths, as ingress-nginx does. `teams.NAMESPACE.hosts` reserves a host in both cases.
   hostSharing: exclusive
+  # Honor the annotation `ssl-passthrough`. Any namespace can then have the TLS of its own hosts passed through, past `route_defaults`.
+  sslPassthrough: false
   # Serve only these namespaces, with a Role in each instead of a ClusterRole. They must exist. Default: all.
   watchNamespaces: []
   # The profile of routes whose policy names none: `transparent` or `strict`. Default: `route_defaults.profile` of `gateway.config`, or
@@ -158,6 +160,9 @@ service:
   type: ClusterIP
   port: 80
   httpsPort: 443
+  # The ports of the `listeners` in the gateway configuration, such as [{name: postgres, port: 5432}]. Each may also have a `nodePort`, and
+  # a `targetPort` if the listener has another port.
+  extraPorts: []
   annotations: {}
   # `Local` preserves the client address behind a NodePort or LoadBalancer.
   externalTrafficPolicy: ""

@@ -38,10 +38,10 @@ labels:
 - {apiGroups: [networking.k8s.io], resources: [ingresses], verbs: [list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
 - apiGroups: [gateway.networking.k8s.io]
-  resources: [gateways, httproutes, grpcroutes, referencegrants, backendtlspolicies]
+  resources: [gateways, httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants, backendtlspolicies]
   verbs: [list, watch]
 - apiGroups: [gateway.networking.k8s.io]
-  resources: [gateways/status, httproutes/status, grpcroutes/status, backendtlspolicies/status]
+  resources: [gateways/status, httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, backendtlspolicies/status]
   verbs: [patch]
 - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [list, watch]}
 - {apiGroups: [quorumgate.dev], resources: [routepolicies/status], verbs: [patch]}

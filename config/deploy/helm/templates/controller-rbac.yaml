@@ -43,7 +43,7 @@ rules:
     resources: [customresourcedefinitions]
     resourceNames:
       - routepolicies.quorumgate.dev
-      {{- range list "gatewayclasses" "gateways" "httproutes" "grpcroutes" "referencegrants" "backendtlspolicies" }}
+      {{- range list "gatewayclasses" "gateways" "httproutes" "grpcroutes" "tlsroutes" "tcproutes" "referencegrants" "backendtlspolicies" }}
       - {{ . }}.gateway.networking.k8s.io
       {{- end }}
     verbs: [get]
@@ -82,7 +82,9 @@ metadata:
   {{- include "quorumgate.clusterMetadata" (list $ (print $class "-route-viewer")) | nindent 2 }}
     rbac.authorization.k8s.io/aggregate-to-view: {{ quote $controller.aggregateRoles }}
 rules:
-  - {apiGroups: [gateway.networking.k8s.io], resources: [gateways, httproutes, grpcroutes, referencegrants, backendtlspolicies], verbs: [get, list, watch]}
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gateways, httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants, backendtlspolicies]
+    verbs: [get, list, watch]
   - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [get, list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -92,7 +94,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-edit: {{ quote $controller.aggregateRoles }}
     rbac.authorization.k8s.io/aggregate-to-admin: {{ quote $controller.aggregateRoles }}
 rules:
-  - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants, backendtlspolicies], verbs: {{ $edit }}}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants, backendtlspolicies], verbs: {{ $edit }}}
   - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: {{ $edit }}}
 ---
 # Not aggregated, because each Gateway costs a load balancer. Bind it in the namespaces that may have Gateways.

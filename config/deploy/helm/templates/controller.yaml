@@ -19,6 +19,9 @@
 {{- if and (eq (get $deployed "quorumgate.dev/host-sharing") "merge") (ne $controller.hostSharing "merge") }}
 {{- fail "Without controller.hostSharing=merge, one namespace gets all requests of a shared host. To change it anyway, set controller.allowRouteLoss=true." }}
 {{- end }}
+{{- if and (eq (get $deployed "quorumgate.dev/ssl-passthrough") "true") (not $controller.sslPassthrough) }}
+{{- fail "Without controller.sslPassthrough, every host with that annotation responds with 500. To change it anyway, set controller.allowRouteLoss=true." }}
+{{- end }}
 {{- range get $deployed "quorumgate.dev/namespaces" | splitList "," }}
 {{- if and $controller.watchNamespaces (not (has . $controller.watchNamespaces)) }}
 {{- fail (printf "This controller.watchNamespaces removes the routes of %s. To change it anyway, set controller.allowRouteLoss=true." (default "all other namespaces" .)) }}
@@ -44,6 +47,9 @@ metadata:
   annotations:
     quorumgate.dev/class: {{ quote $controller.className }}
     quorumgate.dev/host-sharing: {{ $controller.hostSharing }}
+    {{- if $controller.sslPassthrough }}
+    quorumgate.dev/ssl-passthrough: "true"
+    {{- end }}
     quorumgate.dev/namespaces: {{ join "," $controller.watchNamespaces | quote }}
 ---
 apiVersion: apps/v1
@@ -98,6 +104,9 @@ spec:
             {{- end }}
             {{- if eq $controller.hostSharing "merge" }}
             - --host-sharing=merge
+            {{- end }}
+            {{- if $controller.sslPassthrough }}
+            - --ssl-passthrough
             {{- end }}
             {{- if eq $controller.profile "strict" }}
             - --profile=strict

@@ -23,6 +23,12 @@ spec:
       from: {{ toJson . }}
       {{- end }}
     {{- end }}
+    {{- range .Values.service.extraPorts }}
+    - ports: [{port: {{ .targetPort | default .port }}}]
+      {{- with $policy.clients }}
+      from: {{ toJson . }}
+      {{- end }}
+    {{- end }}
     {{- range $port, $peers := dict "8080" $policy.clients "8443" $policy.clients "8081" $policy.quotaService "9102" $policy.monitoring "9443" $policy.admin }}
     - ports: [{port: {{ $port }}}]
       {{- with $peers }}

@@ -19,6 +19,13 @@ spec:
     {{- if .Values.https.secrets }}
     - {name: https, port: {{ .Values.service.httpsPort }}, targetPort: https{{ with .Values.service.httpsNodePort }}, nodePort: {{ . }}{{ end }}}
     {{- end }}
+    {{- range .Values.service.extraPorts }}
+    {{- $target := .targetPort | default .port | toString }}
+    {{- if has $target (list "7100" "8081" "9102" "9443" "9444") }}
+    {{- fail (printf "service.extraPorts would expose the node's own port %s. Give the listener another port, and name it in targetPort." $target) }}
+    {{- end }}
+    - {{ merge (dict) . (dict "targetPort" .port) | toJson }}
+    {{- end }}
 {{- if .Values.admin.tlsSecret }}
 ---
 apiVersion: v1
