@@ -186,8 +186,8 @@ impl Backend {
 }
 
 impl Builder<'_> {
-    /// The upstream's keys for a transport. A BackendTLSPolicy replaces the requested verification, and keeps the
-    /// client certificate.
+    /// The upstream's keys for a transport. A BackendTLSPolicy replaces the requested verification, and
+    /// keeps the client certificate.
     fn transport_settings(
         &self,
         service: &ObjectKey,
