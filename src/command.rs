@@ -2,6 +2,7 @@
 
 mod apply;
 mod batches;
+mod cache;
 mod certificate;
 mod check;
 mod client;
@@ -148,6 +149,8 @@ enum Command {
     Revoke(revoke::Revoke),
     /// Rotate the key that encrypts login cookies.
     CookieKey(cookie_key::CookieKey),
+    /// Purge the response cache.
+    Cache(cache::Cache),
     /// Purge responses stored for Idempotency-Key requests.
     Idempotency(idempotency::Idempotency),
     /// Manage operators and their access to the admin API.
@@ -263,6 +266,7 @@ impl Cli {
             Command::Quota(command) => command.run(format).await?,
             Command::Revoke(command) => command.run(format).await?,
             Command::CookieKey(command) => command.run(format).await?,
+            Command::Cache(command) => command.run(format).await?,
             Command::Idempotency(command) => command.run(format).await?,
             Command::Operator(command) => command.run(format).await?,
             Command::Audit(command) => command.run(format).await?,

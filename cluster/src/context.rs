@@ -85,6 +85,7 @@ pub(crate) struct Published {
     pub serving: Arc<ServingState>,
     pub jwks_refresh: Arc<jwks_refresh::JwksRefreshState>,
     pub keyring_at: Arc<AtomicU64>,
+    pub cache_purged_at: Arc<AtomicU64>,
     pub log_writes: Arc<Mutex<WriteStats>>,
     pub disk_health: Arc<DiskHealth>,
     pub peer_queries: mpsc::Sender<PeerQuery>,
@@ -113,6 +114,8 @@ pub(crate) struct Context {
     pub jwks_refresh: Arc<jwks_refresh::JwksRefreshState>,
     /// Log index of the last keyring change in the view.
     pub keyring_at: Arc<AtomicU64>,
+    /// Log index of the last cache purge.
+    pub cache_purged_at: Arc<AtomicU64>,
     /// Queries for this node's admin API.
     pub peer_queries: mpsc::Sender<PeerQuery>,
     pub signal: FatalSignal,
@@ -148,6 +151,7 @@ impl Context {
             serving,
             jwks_refresh,
             keyring_at,
+            cache_purged_at,
             log_writes,
             disk_health,
             peer_queries,
@@ -166,6 +170,7 @@ impl Context {
             serving,
             jwks_refresh,
             keyring_at,
+            cache_purged_at,
             log_writes,
             disk_health,
             peer_queries,

@@ -55,6 +55,7 @@ use config::node::NodeFile;
 use parking_lot::Mutex;
 use state::accounts::Accounts;
 use state::audit::AuditEntry;
+use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
 use state::contracts::ContractChunk;
 use state::draws::{DrawReport, ReportPace};
@@ -126,6 +127,7 @@ pub struct Replica {
     serving: Arc<ServingState>,
     jwks_refresh: Arc<JwksRefreshState>,
     keyring_at: Arc<AtomicU64>,
+    cache_purged_at: Arc<AtomicU64>,
     log_writes: Arc<Mutex<WriteStats>>,
     disk_health: Arc<DiskHealth>,
     /// One permit: a backup keeps an old version of the state in memory.
@@ -171,6 +173,7 @@ impl Replica {
         let serving = Arc::<ServingState>::default();
         let jwks_refresh = Arc::<JwksRefreshState>::default();
         let keyring_at = Arc::<AtomicU64>::default();
+        let cache_purged_at = Arc::<AtomicU64>::default();
         let log_writes = Arc::<Mutex<WriteStats>>::default();
         let disk_health = Arc::<DiskHealth>::default();
         let published = Published {
@@ -182,6 +185,7 @@ impl Replica {
             serving: serving.clone(),
             jwks_refresh: jwks_refresh.clone(),
             keyring_at: keyring_at.clone(),
+            cache_purged_at: cache_purged_at.clone(),
             log_writes: log_writes.clone(),
             disk_health: disk_health.clone(),
             peer_queries: query_sender,
@@ -228,6 +232,7 @@ impl Replica {
             serving,
             jwks_refresh,
             keyring_at,
+            cache_purged_at,
             log_writes,
             disk_health,
             backups: Arc::new(Semaphore::new(1)),
@@ -251,6 +256,11 @@ impl Replica {
     /// changed.
     pub fn keyring_at(&self) -> Arc<AtomicU64> {
         self.keyring_at.clone()
+    }
+
+    /// The log index of the last cache purge. It changes just before the view has that purge.
+    pub fn cache_purged_at(&self) -> Arc<AtomicU64> {
+        self.cache_purged_at.clone()
     }
 
     /// Subscribes to view changes. The applied index, the counters and the audit log change without a
@@ -511,6 +521,15 @@ impl Replica {
         wait: bool,
     ) -> Result<Applied, ProposeError> {
         self.propose(|reply| Request::EndpointSets { change, wait, reply }).await
+    }
+
+    /// Purges the response cache. Returns once every member has applied the purge, or has lost its view
+    /// lease.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn purge_cache(&self, purge: Arc<CachePurge>) -> Result<Applied, ProposeError> {
+        self.propose(|reply| Request::PurgeCache(purge, reply)).await
     }
 
     /// Appends an entry to the audit log.

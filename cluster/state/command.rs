@@ -13,6 +13,7 @@ pub use super::members::Member;
 use super::members::{MemberChange, StartOutcome};
 use super::rate_shares::{ShareBatch, ShareOutcome};
 use super::records::audit::AuditEntry;
+use super::records::cache_purges::CachePurge;
 use super::records::certificates::{CertificateChange, CertificateChangeError};
 use super::records::contracts::ContractChunk;
 use super::records::endpoint_sets::{EndpointSetsChange, EndpointSetsError};
@@ -69,6 +70,8 @@ pub enum Command {
     Certificates(CertificateChange),
     /// Replaces or removes endpoint sets.
     EndpointSets(EndpointSetsChange),
+    /// Removes responses from the cache of every node.
+    PurgeCache(Arc<CachePurge>),
 }
 
 impl Command {
@@ -92,6 +95,7 @@ impl Command {
             Self::Contract(_) => "contract",
             Self::Certificates(_) => "certificates",
             Self::EndpointSets(_) => "endpoint-sets",
+            Self::PurgeCache(_) => "cache-purge",
         }
     }
 
@@ -106,6 +110,7 @@ impl Command {
             Self::Contract(_) => Feature::Contracts.since(),
             Self::Certificates(_) => Feature::Certificates.since(),
             Self::EndpointSets(_) => Feature::EndpointSets.since(),
+            Self::PurgeCache(_) => Feature::CachePurges.since(),
             Self::Confirm(_) => Feature::ChangeNotes.since(),
             Self::Audit(_) => Feature::Operators.since(),
             Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => Feature::NonVoters.since(),
@@ -280,6 +285,8 @@ pub enum Outcome {
     Certificates(Result<u64, CertificateChangeError>),
     /// On success, the log index at which the change took effect.
     EndpointSets(Result<u64, EndpointSetsError>),
+    /// The log index of the purge.
+    CachePurged(u64),
     /// The entry has no result, or was ignored.
     None,
 }

@@ -9,7 +9,7 @@
 //! | [`members`] | Raft IDs, and the membership change in progress |
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
-//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
+//! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets, cache purges; how to add a record type |
 //! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
 //! | `key_limits` | does the same for the limits of API keys |
@@ -99,7 +99,9 @@ use self::records::endpoint_sets::EndpointSets;
 use self::records::keyring::Keyring;
 use self::records::tenants::Tenants;
 use self::records::{EntryContext, Record, Records};
-pub use self::records::{audit, certificates, contracts, endpoint_sets, idempotency, keyring, tenants};
+pub use self::records::{
+    audit, cache_purges, certificates, contracts, endpoint_sets, idempotency, keyring, tenants,
+};
 use self::revisions::{RevisionHistory, RevisionNote};
 use self::tenant_index::TenantIndex;
 use crate::secret::SecretKey;
@@ -203,6 +205,9 @@ impl State {
             }
             Command::EndpointSets(change) => {
                 Outcome::EndpointSets(Arc::make_mut(&mut self.records.endpoint_sets).apply(change, entry))
+            }
+            Command::PurgeCache(purge) => {
+                Outcome::CachePurged(Arc::make_mut(&mut self.records.last_cache_purge).apply(purge, entry))
             }
             Command::Confirm(since) => Outcome::Confirmed(self.revisions.confirm(*since).map(|()| index)),
             Command::Stamped(stamped) if stamped.term != term => Outcome::Fenced,
@@ -453,6 +458,11 @@ impl State {
     /// The addresses of upstreams with `endpoint_set`.
     pub fn endpoint_sets(&self) -> &Arc<EndpointSets> {
         &self.records.endpoint_sets
+    }
+
+    /// The log index of the last purge of the response cache, or 0 if there was none.
+    pub fn last_cache_purge(&self) -> u64 {
+        self.records.last_cache_purge.0
     }
 
     /// API keys, revocations and operators.

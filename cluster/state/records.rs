@@ -20,6 +20,7 @@
 //! forward it to the leader in `replica/change.rs`.
 
 pub mod audit;
+pub mod cache_purges;
 pub mod certificates;
 pub mod contracts;
 pub mod endpoint_sets;
@@ -112,6 +113,7 @@ records! {
     contracts: contracts::ContractStore,
     certificates: certificates::StoredCertificates,
     endpoint_sets: endpoint_sets::EndpointSets,
+    last_cache_purge: cache_purges::LastPurge,
 }
 
 impl Records {

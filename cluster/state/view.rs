@@ -8,6 +8,7 @@ use config::ids::NodeName;
 use world::capacity::Usage;
 
 use crate::audit::AuditEntry;
+use crate::cache_purges::RecentPurges;
 use crate::certificates::StoredCertificates;
 use crate::contracts::ContractStore;
 use crate::endpoint_sets::EndpointSets;
@@ -50,6 +51,8 @@ pub struct View {
     pub certificates: Arc<StoredCertificates>,
     /// The addresses of upstreams with `endpoint_set`.
     pub endpoint_sets: Arc<EndpointSets>,
+    /// A new purge wakes no subscriber of the view.
+    pub cache_purges: RecentPurges,
     /// This node has lost its quorum, so the view no longer changes.
     pub is_frozen: bool,
     /// API keys and revocations.

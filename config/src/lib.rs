@@ -30,7 +30,7 @@ pub use request_parts::{host, path, path_normalization, pattern, template, web_u
 
 mod sections;
 pub use sections::{
-    access, acme, action, contract, cors, cost, credentials, descriptor, expressions, flag, headers,
+    access, acme, action, cache, contract, cors, cost, credentials, descriptor, expressions, flag, headers,
     identity, ip_restriction, lifecycle, listener, meter, model_routing, profile, quorum_loss, quota,
     response, route, route_defaults, slo, team, upstream,
 };

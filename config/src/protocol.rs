@@ -201,6 +201,8 @@ features! {
     MillionTenants: 11,
     /// A leader holds a follower's watch for as long as appends and heartbeats show that it is alive.
     ExtendedWatch: 11,
+    /// Purges of the response cache.
+    CachePurges: 11,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod acme;
 pub mod action;
+pub mod cache;
 pub(crate) mod configuration;
 pub mod contract;
 pub mod cors;

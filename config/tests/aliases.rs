@@ -47,7 +47,7 @@ alerts: [{url: "http://a/", <format|form>: slack, <min_severity|at_least>: criti
 limits:
   <header_bytes_max|head_bytes_max>: 32KiB
   <header_timeout|head_timeout>: 3s
-  <stale_cache_bytes_max|last_good_bytes_max>: 1MiB
+  <cache_bytes_max|stale_cache_bytes_max>: 1MiB
   <quota_keys_max|keys_max>: 5
   <quota_waiters_max|waiters_max>: 6
 "#;
@@ -70,7 +70,8 @@ fn parse(text: &str) -> GatewayConfiguration {
 #[test]
 fn the_fixtures_use_every_alias() {
     for (template, keys) in [(GATEWAY, reference::gateway()), (NODE, reference::node())] {
-        let aliases = keys.iter().filter_map(|key| Some((key.path.rsplit('.').next()?, key.alias?)));
+        let aliases =
+            keys.iter().filter_map(|key| Some((key.path.rsplit('.').next()?, key.aliases.first()?)));
         let aliases: Vec<String> = aliases.map(|(current, old)| format!("<{current}|{old}>")).collect();
         assert_eq!(aliases.len(), template.matches('|').count());
         assert!(aliases.iter().all(|alias| template.contains(alias)), "{aliases:?}");
@@ -83,7 +84,7 @@ fn both_spellings_are_stored_alike_under_the_old_names() {
     assert_eq!(json, parse(&spell(GATEWAY, OLD)).to_canonical_json());
     for key in reference::gateway() {
         // `standby` is stored as `is_standby`.
-        assert!(key.alias.is_none_or(|old| json.contains(&format!("{old}\":"))), "{}: {json}", key.path);
+        assert!(key.aliases.iter().all(|old| json.contains(&format!("{old}\":"))), "{}: {json}", key.path);
     }
 }
 
@@ -92,6 +93,12 @@ fn both_spellings_give_the_same_node_file() {
     let parse = |choice| node::parse(&spell(NODE, choice), Path::new("/etc")).expect("valid");
     assert_eq!(parse(CURRENT), parse(OLD));
     assert_eq!(parse(OLD).value.limits.head_timeout.as_secs(), 3);
+}
+
+#[test]
+fn a_key_that_was_renamed_twice_has_both_old_names() {
+    let oldest = spell(NODE, CURRENT).replace("cache_bytes_max", "last_good_bytes_max");
+    assert_eq!(node::parse(&oldest, Path::new("/etc")).expect("valid").value.limits.cache_bytes_max, 1 << 20);
 }
 
 #[test]

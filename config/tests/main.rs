@@ -3,6 +3,7 @@
 
 mod advice;
 mod aliases;
+mod cache;
 mod canonical;
 mod diagnostics;
 mod examples;

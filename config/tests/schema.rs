@@ -136,10 +136,11 @@ fn every_alias_is_documented() {
     let mut checked = 0;
     for (file, _, keys) in pages() {
         for key in keys {
-            let Some(old) = key.alias_path() else { continue };
-            let row = format!("| {file} key | `{}` | `{old}` |", key.path);
-            assert!(page.contains(&row), "docs/reference/aliases.md lacks {row}");
-            checked += 1;
+            for old in key.alias_paths() {
+                let row = format!("| {file} key | `{}` | `{old}` |", key.path);
+                assert!(page.contains(&row), "docs/reference/aliases.md lacks {row}");
+                checked += 1;
+            }
         }
     }
     assert!(checked > 0, "no key has an alias");

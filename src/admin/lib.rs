@@ -7,6 +7,7 @@ mod access;
 mod audit;
 mod backup;
 mod bootstrap;
+mod cache;
 mod calendar;
 mod certificates;
 mod configuration;

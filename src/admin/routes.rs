@@ -15,8 +15,8 @@ use axum::http::Method;
 
 use super::route::{Route, route, unchecked_route};
 use super::{
-    audit, backup, calendar, certificates, configuration, contracts, cookie_key, endpoint_sets, idempotency,
-    keys, metrics, monitoring, operators, quotas, revocations, tenants, usage,
+    audit, backup, cache, calendar, certificates, configuration, contracts, cookie_key, endpoint_sets,
+    idempotency, keys, metrics, monitoring, operators, quotas, revocations, tenants, usage,
 };
 
 /// The rules for a request that matches no operation: a health check, the console, or an unknown path or
@@ -70,6 +70,7 @@ pub fn all() -> Vec<Route> {
         route(&api::endpoint_sets::WRITE_ENDPOINT_SETS, endpoint_sets::write),
         route(&api::revocations::LIST_REVOCATIONS, revocations::list),
         route(&api::revocations::REVOKE, revocations::revoke),
+        route(&api::cache::PURGE_CACHE, cache::purge),
         route(&api::idempotency::PURGE_IDEMPOTENCY, idempotency::purge),
         route(&api::operators::LIST_OPERATORS, operators::list),
         route(&api::operators::ADD_OPERATOR, operators::add),

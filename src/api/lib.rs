@@ -8,6 +8,7 @@
 //! a default.
 
 pub mod backup;
+pub mod cache;
 pub mod calendar;
 mod call;
 pub mod certificates;

@@ -14,7 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
             "history", "show", "diff",
         ],
     ),
-    ("Traffic commands", &["upstreams", "endpoint-set", "tenant", "idempotency"]),
+    ("Traffic commands", &["upstreams", "endpoint-set", "tenant", "cache", "idempotency"]),
     ("Billing commands", &["usage", "quota"]),
     ("Credential commands", &["key", "certificate", "revoke", "cookie-key"]),
     ("Access control commands", &["operator", "audit"]),

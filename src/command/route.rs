@@ -1,5 +1,6 @@
 //! `quorumgate route explain`: which route matches a request, and why the others do not.
 
+mod cache;
 mod explanation;
 mod expressions;
 mod matching;

@@ -4,6 +4,7 @@
 pub mod auth_decision;
 pub mod body;
 pub mod body_buffer;
+pub mod cache_bypass;
 pub mod caller;
 mod captures;
 pub mod content_coding;

@@ -81,13 +81,18 @@ impl Variables {
         self
     }
 
+    /// One of the route's `values`. `None` if it is an empty optional.
+    pub fn value(&self, name: &str) -> Option<&str> {
+        self.values.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
     /// `None` if the template is not one of the route's, or has a value that is empty or not yet computed.
     pub fn fill(&self, template: &HeaderTemplate) -> Option<HeaderValue> {
         let mut text = String::new();
         for part in template.parts() {
             text.push_str(match part {
                 Part::Literal(literal) => literal,
-                Part::Placeholder { name, .. } => &self.values.iter().find(|(known, _)| known == name)?.1,
+                Part::Placeholder { name, .. } => self.value(name)?,
             });
         }
         // An empty capture can leave whitespace at an end, which HTTP/2 forbids.

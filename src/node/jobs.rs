@@ -27,6 +27,13 @@ pub fn actors(services: &Services) -> Vec<Child> {
             async move { quota_manager.start(supervisor).await }
         }),
         job("accounts", services.accounts.clone(), |accounts| Box::pin(accounts.run())),
+        job("cache", services.cache.clone(), |cache| Box::pin(cache.maintain())),
+        job("cache-purges", (services.cache.clone(), services.replica.clone()), |(cache, replica)| {
+            let replica = &*replica;
+            Box::pin(
+                cache.propose_purges(move |purge| async move { replica.purge_cache(purge).await.map(drop) }),
+            )
+        }),
         Child::new("route-manager", move |supervisor| {
             let routes = routes.clone();
             async move { routes.start(supervisor).await }

@@ -272,7 +272,7 @@ fn log_memory_limit(file: &NodeFile) {
             quota_keys_max = file.limits.keys_max,
             tokens_cached_max = file.limits.tokens_cached_max,
             records_max = file.limits.records_max,
-            stale_cache_bytes_max = file.limits.last_good_bytes_max,
+            cache_bytes_max = file.limits.cache_bytes_max,
             "the defaults of `limits` are lowered to fit the memory limit"
         );
     }

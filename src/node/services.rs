@@ -10,10 +10,10 @@ use control::monitor::health::Probe;
 use control::monitor::{self, Monitor};
 use control::provider::Providers;
 use gateway_io::stream::connection_limit::ConnectionLimit;
+use proxy::upstream::cache::{PurgeSource, ResponseCache};
 use proxy::upstream::capacity::SharedCapacity;
 use proxy::upstream::endpoints::AllEndpoints;
 use proxy::upstream::reports::Reports;
-use proxy::upstream::stale_cache::StaleCache;
 use quota::QuotaManager;
 use quota::accounts::AccountManager;
 use router::Routes;
@@ -51,7 +51,7 @@ pub struct Services {
     pub providers: Providers,
     pub new_keys: Arc<JwksRefresh>,
     pub endpoints: AllEndpoints,
-    pub stale_cache: StaleCache,
+    pub cache: ResponseCache,
     pub capacity: SharedCapacity,
     pub telemetry: Telemetry,
     pub traces: Option<Arc<Tracer>>,
@@ -92,7 +92,8 @@ impl Services {
         let endpoints = AllEndpoints::in_zone(file.zone.as_deref())
             .following(Arc::new(routes.clone()))
             .with_sets(replica.views());
-        let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
+        let purges = PurgeSource { last_index: replica.cache_purged_at(), views: replica.views() };
+        let cache = ResponseCache::new(file.limits.cache_bytes_max, world.clock.clone(), purges);
         let capacity = SharedCapacity::new(file.memory);
 
         let sources = monitor::Sources {
@@ -106,7 +107,7 @@ impl Services {
             telemetry,
             upstreams: Arc::new(Reports {
                 endpoints: endpoints.clone(),
-                stale_cache: stale_cache.clone(),
+                cache: cache.clone(),
                 capacity: capacity.clone(),
             }),
             tokens: tokens(&file, &replica),
@@ -128,7 +129,7 @@ impl Services {
             logins: sources.logins,
             new_keys: sources.new_keys,
             endpoints,
-            stale_cache,
+            cache,
             capacity,
             telemetry: sources.telemetry,
             traces: Tracer::of(&world, &file),

@@ -193,7 +193,7 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
         metered_bodies: services.capacity.metered_bodies.clone(),
         detached,
         pool,
-        stale_cache: services.stale_cache,
+        cache: services.cache,
         observers,
         recorder,
         ids: RequestIds::new(world),

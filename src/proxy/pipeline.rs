@@ -10,6 +10,7 @@
 
 mod acme_challenge;
 mod admission;
+mod cache;
 mod client_terms;
 mod cors;
 mod dispatch;
@@ -54,10 +55,10 @@ use crate::pacing::Pacer;
 use crate::response::{Compressors, ResponseBody};
 use crate::steps::{Admitted, Estimated, StepServices};
 use crate::upstream::Reply;
+use crate::upstream::cache::{CachedBody, ResponseCache};
 use crate::upstream::idempotency::RecordedBody;
 use crate::upstream::mirror::Mirrors;
 use crate::upstream::pool::Pool;
-use crate::upstream::stale_cache::StaleCache;
 
 /// Everything that one worker thread needs to serve requests.
 pub struct Gateway {
@@ -76,8 +77,8 @@ pub struct Gateway {
     /// threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,
-    /// The `stale_if_error` cache, shared by all worker threads.
-    pub stale_cache: StaleCache,
+    /// Shared by all worker threads.
+    pub cache: ResponseCache,
     pub recorder: Arc<Recorder>,
     pub observers: Arc<Observers>,
     pub ids: RequestIds,
@@ -94,6 +95,8 @@ impl std::fmt::Debug for Gateway {
 pub enum Dispatched {
     /// Streamed from an upstream.
     Upstream(Reply),
+    /// From the cache, or from an upstream on its way into the cache.
+    Cached(Box<Response<CachedBody>>),
     /// Streamed from an upstream, and recorded for its `Idempotency-Key`.
     Recorded(Box<Response<RecordedBody>>),
     /// From a language model, with its meter attached.

@@ -21,6 +21,7 @@ use message::request_id::{RequestId, X_REQUEST_ID};
 use self::body::BodySource;
 pub use self::body::ResponseBody;
 pub use self::compression::Compressors;
+use crate::upstream::cache::CachedBody;
 use crate::upstream::idempotency::RecordedBody;
 use crate::upstream::{Content, Reply};
 
@@ -30,6 +31,13 @@ pub fn reply(id: RequestId, reply: Reply) -> Response<ResponseBody> {
         Content::Body(body) => BodySource::Upstream(body).into(),
         Content::Tunnel(tunnel) => BodySource::Tunnel(Some(tunnel)).into(),
     });
+    response.headers_mut().insert(X_REQUEST_ID, id.header_value());
+    response
+}
+
+/// A response that has passed through the cache. Unlike a direct one, it is billed as an upstream's response.
+pub fn cached(id: RequestId, response: Response<CachedBody>) -> Response<ResponseBody> {
+    let mut response = response.map(|body| BodySource::Cached(body).into());
     response.headers_mut().insert(X_REQUEST_ID, id.header_value());
     response
 }

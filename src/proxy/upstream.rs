@@ -2,6 +2,7 @@
 //! timeout.
 
 mod attempt;
+pub mod cache;
 mod cache_control;
 pub mod capacity;
 mod credential;
@@ -21,7 +22,6 @@ pub mod reports;
 pub mod response_body;
 mod response_head;
 mod retry;
-pub mod stale_cache;
 mod stamp;
 pub(crate) mod streaming;
 mod subrequest;

@@ -55,6 +55,7 @@ use crate::charging::phases::is_open_to_strangers;
 use crate::charging::quota_key::QuotaKey;
 use crate::charging::usage::UsageRule;
 use crate::matching::table::Table;
+use crate::policy::cache::CacheRule;
 use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
@@ -171,6 +172,7 @@ pub fn compile(
         header_names: Arc::new(lookalikes::shared_names(document)),
         trusted: TrustedHeaders::of(document),
         contracts: contract_rule::serve_all(source, &mut problems),
+        cached_upstreams: document.cached_upstreams(),
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
@@ -310,6 +312,7 @@ struct Compiler<'a> {
     contracts: BTreeMap<ContractName, Arc<Served>>,
     header_names: Arc<BTreeSet<String>>,
     trusted: TrustedHeaders<'a>,
+    cached_upstreams: BTreeSet<&'a UpstreamName>,
     /// Shared by all routes with `usage: true`, because it can have a key for each route.
     usage: OnceCell<Arc<UsageRule>>,
     ip_restriction: Option<Arc<IpRule>>,
@@ -463,6 +466,8 @@ impl Compiler<'_> {
             ip_restrictions: self.ip_restrictions(route),
             responses: self.responses.for_route(route)?,
             lifecycle: route.lifecycle.as_deref().map(LifecycleRule::compile).transpose()?.map(Box::new),
+            cache: CacheRule::compile(document, route),
+            has_cached_upstream: self.has_cached_upstream(route),
             fallback: route.fallback.as_deref().map(Fallback::compile).transpose()?.map(Box::new),
             direct,
             usage: if matches!(route.action, Action::Usage(_)) { Some(self.usage()) } else { None },
@@ -484,6 +489,10 @@ impl Compiler<'_> {
             pre_auth_charges,
             charges,
         })
+    }
+
+    fn has_cached_upstream(&self, route: &Route) -> bool {
+        route.upstreams().any(|name| self.cached_upstreams.contains(name))
     }
 
     fn upstream(&self, name: &UpstreamName) -> Result<Arc<Upstream>, RouteError> {

@@ -11,6 +11,7 @@
 //! responses         compression, rate limit headers and custom error bodies
 //! forward_auth      forward auth requests and their cache keys
 //! approved_edits    what the approvals of auth services change in a request
+//! cache             what the key of a cached response holds
 //! challenge         what a 401 offers in `WWW-Authenticate`
 //! resource_metadata the OAuth metadata of a route
 //! lifecycle         deprecation and sunset of API versions
@@ -23,6 +24,7 @@
 //! ```
 
 pub mod approved_edits;
+pub mod cache;
 pub mod challenge;
 pub mod contract_lint;
 pub mod contract_rule;

@@ -22,6 +22,7 @@ use state::ids::Revision;
 use crate::charging::charges::ChargePhase;
 use crate::charging::usage::UsageRule;
 use crate::matching::match_input::MatchInput;
+use crate::policy::cache::CacheRule;
 use crate::policy::contract_rule::ContractRule;
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
@@ -68,6 +69,9 @@ pub struct RouteRule {
     pub responses: ResponseRules,
     /// Deprecation and sunset of its API version.
     pub lifecycle: Option<Box<LifecycleRule>>,
+    pub cache: Option<Box<CacheRule>>,
+    /// Whether this route or another caches the responses of one of its upstreams. Its writes can then purge.
+    pub has_cached_upstream: bool,
     /// The static response for when no endpoint responds.
     pub fallback: Option<Box<Fallback>>,
     /// The gateway's own response, if there is no upstream.
@@ -116,6 +120,8 @@ impl RouteRule {
             ip_restrictions: Box::default(),
             responses: ResponseRules::default(),
             lifecycle: None,
+            cache: None,
+            has_cached_upstream: false,
             fallback: None,
             direct: None,
             usage: None,

@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use world::capacity::Owner;
 
 pub use self::interruption::Handover;
+use super::cache::CacheResult;
 use super::model_calls::ModelAttempts;
 use super::operations::Validation;
 use super::settings::{Dropped, Stall};
@@ -129,6 +130,8 @@ pub struct Exchange {
     pub settlement: Option<Box<Settlement>>,
     /// The index of the selected upstream in the route.
     pub upstream_index: Option<usize>,
+    /// `None`: the route has no `cache`, or the request was rejected before the lookup.
+    pub cache: Option<CacheResult>,
     /// `None`: the request was not dispatched to a language model.
     pub model_attempts: Option<Box<ModelAttempts>>,
     pub attempts: Attempts,
@@ -280,6 +283,7 @@ impl Exchange {
             admitted_after: None,
             settlement: None,
             upstream_index: None,
+            cache: None,
             model_attempts: None,
             attempts: Attempts { trace, ..Attempts::default() },
             rejection: None,

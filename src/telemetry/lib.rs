@@ -5,6 +5,7 @@
 //! the counters to Prometheus.
 
 pub mod access_log;
+pub mod cache;
 pub mod canary;
 pub mod debug_log;
 pub mod exchange;

@@ -43,6 +43,11 @@ impl ExchangeObserver for RecentActivity {
         for quota in exchange.shadow_rejections() {
             windows.record_shadow_rejection(now, quota, exchange.tenant());
         }
+        if let Some(result) = exchange.cache
+            && let Some(route) = exchange.route()
+        {
+            windows.record_cache_result(route, result);
+        }
         records.insert(exchange, now);
     }
 

@@ -15,6 +15,7 @@ use state::ids::Revision;
 use world::UnixMs;
 use world::histogram::FixedHistogram;
 
+use super::cache::CacheResult;
 use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
@@ -46,7 +47,10 @@ impl ExchangeObserver for Recorder {
         if let Some(call) = ModelCall::of(exchange) {
             self.tally.lock().model_calls.record(exchange, &call);
         }
-        if let Some(cohort) = &exchange.cohort {
+        // A hit says nothing about the upstream that a canary has selected.
+        if let Some(cohort) = &exchange.cohort
+            && exchange.cache != Some(CacheResult::Hit)
+        {
             self.trial.lock().count(cohort, exchange.status);
         }
 
@@ -55,6 +59,11 @@ impl ExchangeObserver for Recorder {
             settlement.cost_errors(|quota, reason| {
                 *tally.cost_errors.entry((quota.clone(), reason)).or_default() += 1;
             });
+        }
+        if let Some(result) = exchange.cache
+            && let Some(route) = exchange.route()
+        {
+            *tally.cache_results.entry((route.clone(), result.as_str())).or_default() += 1;
         }
         if exchange.has_response() {
             let rejection = exchange.rejection.as_ref().map(Rejection::slug);
@@ -169,6 +178,8 @@ pub struct Tally {
     pub objectives: SloCounters,
     /// Mirrored requests by outcome.
     pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
+    /// Requests on routes with `cache`, by [`CacheResult`].
+    pub cache_results: BTreeMap<(RouteName, &'static str), u64>,
     pub model_calls: ModelCalls,
     /// The top callers of each API version.
     pub callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
@@ -356,6 +367,7 @@ impl Recorder {
         tally.branches.retain(|route, _| keeps(route));
         tally.objectives.0.retain(|route, _| keeps(route));
         tally.mirrors.retain(|route, _| keeps(route));
+        tally.cache_results.retain(|(route, _), _| keeps(route));
         tally.callers.retain(|(route, _), _| keeps(route));
         kept
     }
@@ -384,6 +396,9 @@ impl Recorder {
         }
         for (class, count) in &tally.classes {
             *sum.classes.entry(class.clone()).or_default() += count;
+        }
+        for (result, count) in &tally.cache_results {
+            *sum.cache_results.entry(result.clone()).or_default() += count;
         }
         for (error, count) in &tally.cost_errors {
             *sum.cost_errors.entry(error.clone()).or_default() += count;

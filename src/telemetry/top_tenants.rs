@@ -9,6 +9,7 @@ use config::ids::{QuotaName, RouteName, TenantId};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
+use super::cache::{CacheLookups, CacheResult};
 use super::histogram::LatencyHistogram;
 use super::pairs;
 use super::tenant_counts::TenantCounts;
@@ -48,6 +49,9 @@ pub struct Window {
     /// Requests that a quota in shadow mode would have rejected, by tenant.
     #[serde(default, with = "pairs")]
     pub shadow: BTreeMap<QuotaName, TenantCounts>,
+    /// Only routes with `cache` have an entry.
+    #[serde(default, with = "pairs")]
+    pub cache: BTreeMap<RouteName, CacheLookups>,
 }
 
 /// The responses of one route with a status of 400 or above.
@@ -92,6 +96,14 @@ impl RollingWindows {
         let shadow = &mut self.now.shadow;
         if shadow.len() < SHADOW_QUOTAS_MAX || shadow.contains_key(quota) {
             shadow.entry(quota.clone()).or_default().record(tenant, now);
+        }
+    }
+
+    /// Call it after [`Self::record`].
+    pub fn record_cache_result(&mut self, route: &RouteName, result: CacheResult) {
+        let cache = &mut self.now.cache;
+        if cache.len() < ROUTES_MAX || cache.contains_key(route) {
+            cache.entry(route.clone()).or_default().count(result);
         }
     }
 
@@ -157,6 +169,11 @@ impl Window {
         self.refused.merge(&other.refused);
         for (route, durations) in &other.routes {
             self.routes.entry(route.clone()).or_default().merge(durations);
+        }
+        for (route, lookups) in &other.cache {
+            let sum = self.cache.entry(route.clone()).or_default();
+            sum.hits += lookups.hits;
+            sum.misses += lookups.misses;
         }
         for (route, errors) in &other.errors {
             let sum = self.errors.entry(route.clone()).or_default();

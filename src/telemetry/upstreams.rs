@@ -37,7 +37,7 @@ pub enum UpstreamResource {
     DetachedRequests,
     BufferedBodies,
     IdempotencyProposals,
-    StaleCache,
+    ResponseCache,
     ForwardAuthResults,
 }
 

@@ -1,5 +1,6 @@
 //! Listeners, HTTP parsing, routing and proxying.
 
+mod cache;
 mod connection_limits;
 mod contracts;
 mod cors;

@@ -129,4 +129,6 @@ pub mod kind {
     /// [`state::endpoint_sets::EndpointSetsChange`], and whether to wait for its activation →
     /// `super::control::ApplyResponseV1`.
     pub const ENDPOINT_SETS: u16 = 63;
+    /// [`state::cache_purges::CachePurge`] → `super::control::ApplyResponseV1`.
+    pub const PURGE_CACHE: u16 = 64;
 }

@@ -14,6 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use state::accounts::{AccountCommand, CalendarChange};
+use state::cache_purges::RecentPurges;
 use state::clock::ClusterClock;
 use state::command::{BatchOutcome, Command, Outcome, Stamped};
 use state::{PROTOCOL_MAX, State};
@@ -45,6 +46,7 @@ pub(crate) struct Replicated {
     pub clock: ClusterClock,
     /// Index of the last grant, reset or correction of the calendar that this process has applied, or 0.
     pub adjusted_at: u64,
+    pub cache_purges: RecentPurges,
 }
 
 impl Replicated {
@@ -102,12 +104,15 @@ impl Machine {
         let now = world.clock.mono();
         let index = content.meta.last_log_id.map_or(0, |id| id.index);
         let clock = ClusterClock::restarted(content.state.cluster_time(), index, now);
+        let mut cache_purges = RecentPurges::default();
+        cache_purges.skip_to(content.state.last_cache_purge());
         let replicated = Arc::new(Mutex::new(Replicated {
             state: content.state,
             applied: content.meta.last_log_id,
             membership: content.meta.last_membership,
             clock,
             adjusted_at: 0,
+            cache_purges,
         }));
 
         let (applied, watched) = watch::channel(index);
@@ -222,6 +227,9 @@ fn apply_command(replicated: &mut Replicated, id: LogId, command: &Command) -> O
     if is_adjustment(command) {
         replicated.adjusted_at = id.index;
     }
+    if let (Command::PurgeCache(purge), Outcome::CachePurged(index)) = (command, &outcome) {
+        replicated.cache_purges.push(*index, purge.clone());
+    }
     outcome
 }
 
@@ -313,6 +321,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let mut replicated = self.shared.lock();
             let cluster_time = content.state.cluster_time();
             let now = self.world.clock.mono();
+            replicated.cache_purges.skip_to(content.state.last_cache_purge());
             let replaced = std::mem::replace(&mut replicated.state, content.state);
             replicated.applied = content.meta.last_log_id;
             replicated.membership = content.meta.last_membership;

@@ -1,5 +1,5 @@
-//! Proposes a change (configuration, keyring, tenants, contract, certificate, endpoint sets, audit entry or
-//! idempotency record) through the leader, and waits until it is active on all members.
+//! Proposes a change (configuration, keyring, tenants, contract, certificate, endpoint sets, cache purge,
+//! audit entry or idempotency record) through the leader, and waits until it is active on all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use config::ids::TenantId;
 use config::protocol::{Feature, ProtocolVersion};
 use state::UPGRADE_ALL;
 use state::audit::AuditEntry;
+use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
 use state::codec;
 use state::command::{Command, ConfigChange, Outcome};
@@ -58,6 +59,7 @@ pub(crate) enum Change {
     TenantUpdate(TenantUpdate),
     Contract(Arc<ContractChunk>),
     Certificates(CertificateChange),
+    PurgeCache(Arc<CachePurge>),
     /// `wait`: whether to wait until the change is active.
     EndpointSets {
         change: EndpointSetsChange,
@@ -99,6 +101,7 @@ impl Change {
             | Self::Confirm(_)
             | Self::Record(_)
             | Self::Contract(_)
+            | Self::PurgeCache(_)
             | Self::EndpointSets { .. }
             | Self::Certificates(_) => false,
         }
@@ -186,6 +189,9 @@ fn check_supported(change: &Change, protocol: u16) -> Result<(), ProposeError> {
     if !protocol.supports(Feature::EndpointSets) && matches!(change, Change::EndpointSets { .. }) {
         return Err(too_old("endpoint sets"));
     }
+    if !protocol.supports(Feature::CachePurges) && matches!(change, Change::PurgeCache(_)) {
+        return Err(too_old("purging the cache"));
+    }
     if !protocol.supports(Feature::KeyLifecycle)
         && matches!(change, Change::Keyring(KeyringChange::Edit(..) | KeyringChange::RevokeSecret(_)))
     {
@@ -270,6 +276,7 @@ fn encode_request(change: &Change) -> (u16, Vec<u8>) {
         Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
         Change::EndpointSets { change, wait } => (kind::ENDPOINT_SETS, codec::encode(&(change, wait))),
         Change::Certificates(change) => (kind::CERTIFICATES, codec::encode(change)),
+        Change::PurgeCache(purge) => (kind::PURGE_CACHE, codec::encode(purge)),
     }
 }
 
@@ -302,6 +309,7 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
         Change::EndpointSets { change, wait } => {
             attempt_endpoint_sets(context, raft_node, change, wait).await
         }
+        Change::PurgeCache(purge) => attempt_purge(context, raft_node, purge).await,
         Change::Confirm(since) => match raft_node.propose(Command::Confirm(since)).await {
             // Until then, clients outside the canary get the previous configuration.
             Ok(Outcome::Confirmed(Ok(index))) => Attempt::Done(
@@ -355,6 +363,20 @@ async fn attempt_endpoint_sets(
             Attempt::Refused(error.to_string())
         }
         // A stale change is proposed again, based on a newer view.
+        Ok(_) => Attempt::NotDone,
+        Err(_) => Attempt::Unknown,
+    }
+}
+
+async fn attempt_purge(context: &Context, raft_node: &RaftNode, purge: Arc<CachePurge>) -> Attempt {
+    if !purge.is_within_limits() {
+        return Attempt::Refused("the purge is too large".to_owned());
+    }
+
+    match raft_node.propose(Command::PurgeCache(purge)).await {
+        Ok(Outcome::CachePurged(index)) => {
+            Attempt::Done(await_activation(context, raft_node, |report| report.applied >= index).await)
+        }
         Ok(_) => Attempt::NotDone,
         Err(_) => Attempt::Unknown,
     }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use state::PROTOCOL_MAX;
 use state::accounts::AccountCommand;
 use state::audit::AuditEntry;
+use state::cache_purges::CachePurge;
 use state::calendar::VoterClocks;
 use state::certificates::CertificateChange;
 use state::command::ConfigChange;
@@ -100,6 +101,7 @@ pub(crate) enum Request {
         wait: bool,
         reply: oneshot::Sender<Result<Applied, ProposeError>>,
     },
+    PurgeCache(Arc<CachePurge>, oneshot::Sender<Result<Applied, ProposeError>>),
     Record(AuditEntry, oneshot::Sender<Result<Applied, ProposeError>>),
     Confirm(Revision, oneshot::Sender<Result<Applied, ProposeError>>),
     Idempotency(IdempotencyChange, oneshot::Sender<Result<IdempotencyStatus, ProposeError>>),
@@ -401,6 +403,9 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::EndpointSets { change, wait, reply } => {
             drop(reply.send(change::propose(context, Change::EndpointSets { change, wait }).await));
         }
+        Request::PurgeCache(purge, reply) => {
+            drop(reply.send(change::propose(context, Change::PurgeCache(purge)).await));
+        }
         Request::Contract(chunk, reply) => {
             drop(reply.send(change::propose(context, Change::Contract(chunk)).await));
         }
@@ -503,6 +508,7 @@ fn refuse(request: Request) {
         | Request::Contract(_, reply)
         | Request::Certificates(_, reply)
         | Request::EndpointSets { reply, .. }
+        | Request::PurgeCache(_, reply)
         | Request::Record(_, reply)
         | Request::TenantUpdate(_, reply)
         | Request::Tenants(_, reply) => {

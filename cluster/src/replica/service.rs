@@ -313,6 +313,7 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
         kind::TENANTS => serve_change(context, Change::Tenants(read(payload)?)).await?,
         kind::CONTRACT => serve_change(context, Change::Contract(read(payload)?)).await?,
         kind::CERTIFICATES => serve_change(context, Change::Certificates(read(payload)?)).await?,
+        kind::PURGE_CACHE => serve_change(context, Change::PurgeCache(read(payload)?)).await?,
         kind::RECORD => serve_change(context, Change::Record(read(payload)?)).await?,
         kind::ENDPOINT_SETS => {
             let (change, wait) = read(payload)?;

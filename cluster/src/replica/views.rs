@@ -49,9 +49,14 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
 /// wakes no subscriber: none waits for it, and each would cost a system call.
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
     let is_adjusted = publish_accounts(context, raft_node);
-    let index_too = index_too || is_adjusted;
-
     let next = build(context, raft_node);
+
+    // Stored before the view, whose applied index confirms the purge: no request after that can miss it.
+    let purged_at = next.cache_purges.last_index();
+    let is_purged = context.cache_purged_at.swap(purged_at, Ordering::SeqCst) != purged_at;
+    let awaits_confirmation = is_adjusted || is_purged;
+    let index_too = index_too || awaits_confirmation;
+
     follow_policy(context, &next);
     publish_ledger(context, raft_node, next.applied_index);
 
@@ -70,7 +75,9 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
     });
 
     // Stored after the view, so that a reader of the index finds the new keyring.
-    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || has_new_records || is_adjusted
+    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at
+        || has_new_records
+        || awaits_confirmation
     {
         context.serving.trigger_probe();
     }
@@ -154,6 +161,7 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
         contracts: state.contracts().clone(),
         certificates: state.certificates().clone(),
         endpoint_sets: state.endpoint_sets().clone(),
+        cache_purges: replicated.cache_purges.clone(),
         is_frozen: context
             .serving
             .outage(context.world.clock.boot())

@@ -139,6 +139,8 @@ pub enum PartV1 {
     PendingRenames(Vec<(QuotaName, QuotaName)>),
     /// From protocol 11: like `SameAsPrevious`, but the preceding table keeps its own default limits.
     ListedAsPrevious,
+    /// From protocol 11: the log index of the last purge of the response cache.
+    LastCachePurge(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

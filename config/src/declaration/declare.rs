@@ -27,7 +27,7 @@
 /// - `checked by f`: `f(&mut partial, &fields, diagnostics)` validates constraints between keys.
 /// - `field as "key"`: the YAML key, if it differs from the field name. The canonical JSON uses the field
 ///   name.
-/// - `alias "old"`: the key's old name, which is still accepted; see [`crate::alias`].
+/// - `alias "old"`: an old name of the key, which is still accepted; see [`crate::alias`].
 macro_rules! section {
     ($(#[$about:meta])+ stored $visibility:vis struct $name:ident $($rest:tt)+) => {
         section! {
@@ -61,7 +61,7 @@ macro_rules! section {
             $(
                 $(#[doc = $doc:literal])+
                 $(#[serde($($serde:tt)+)])?
-                $field:ident $(as $key:literal)? $(alias $alias:literal)?: $type:ty = $source:expr,
+                $field:ident $(as $key:literal)? $(alias $alias:literal)*: $type:ty = $source:expr,
             )+
         }
     ) => {
@@ -97,8 +97,8 @@ macro_rules! section {
                     $(
                         let source = source_of::<$type, _>($source);
                         let declared = source.keys(section!(@key $field $($key)?), concat!($($doc),+));
-                        let alias = section!(@alias $($alias)?);
-                        keys.extend(declared.into_iter().map(|key| $crate::shape::Key { alias, ..key }));
+                        let aliases: &[&str] = &[$($alias),*];
+                        keys.extend(declared.into_iter().map(|key| $crate::shape::Key { aliases, ..key }));
                     )+
                     keys
                 }
@@ -160,8 +160,6 @@ macro_rules! section {
             }
         };
     };
-    (@alias) => { None };
-    (@alias $alias:literal) => { Some($alias) };
     (@key $field:ident) => { stringify!($field) };
     (@key $field:ident $key:literal) => { $key };
 }
@@ -230,7 +228,7 @@ macro_rules! choice {
     (@key $presence:ident $about:expr, $key:literal, $kind:expr) => {
         Some($crate::shape::Key {
             name: $key,
-            alias: None,
+            aliases: &[],
             about: $about,
             presence: $presence,
             shape: $crate::kind::Kind::shape(&$kind),

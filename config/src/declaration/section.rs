@@ -91,7 +91,7 @@ impl<K: Kind> Source for Setting<K> {
     type Value = K::Value;
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        vec![Key { name, alias: None, about, presence: self.presence, shape: self.kind.shape() }]
+        vec![Key { name, aliases: &[], about, presence: self.presence, shape: self.kind.shape() }]
     }
 
     fn read(
@@ -151,7 +151,7 @@ impl<T: Clone + PartialEq, E: Into<Expected>> Source for OwnName<T, E> {
     fn keys(&self, _: &'static str, about: &'static str) -> Vec<Key> {
         vec![Key {
             name: OWN_NAME,
-            alias: None,
+            aliases: &[],
             about,
             presence: Presence::Required,
             shape: text(self.0).shape(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Key {
     pub name: &'static str,
-    /// The key's old name, which is still accepted.
-    pub alias: Option<&'static str>,
+    /// The key's old names, which are still accepted.
+    pub aliases: &'static [&'static str],
     /// The description in the reference.
     pub about: &'static str,
     pub presence: Presence,

@@ -112,12 +112,14 @@ fn replace_names(source: &str, uses: &[(Position, Names)]) -> String {
 fn visit_section(node: &mut Node, keys: &[Key], path: &ValuePath<'_>, visitor: &mut Visitor<'_>) {
     let Value::Map(entries) = &mut node.value else { return };
     for key in keys {
-        if let Some(old) = key.alias {
+        for &old in key.aliases {
             visitor(entries, Names { current: key.name, old }, &path.key(key.name));
         }
     }
     for (name, value) in entries {
-        if let Some(key) = keys.iter().find(|key| key.name == name.text || key.alias == Some(&name.text)) {
+        if let Some(key) =
+            keys.iter().find(|key| key.name == name.text || key.aliases.contains(&name.text.as_str()))
+        {
             visit_value(value, &key.shape, &path.key(key.name), visitor);
         }
     }

@@ -3,6 +3,7 @@
 
 mod actions;
 mod auth_services;
+mod cache;
 mod charges;
 mod contracts;
 mod costs;
@@ -46,6 +47,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     ordered_routes::check(configuration, &names, findings);
     templates::check(configuration, findings);
     expressions::check(configuration, &names, findings);
+    cache::check(configuration, findings);
     contracts::check(configuration, findings);
     meters::check(configuration, &names, findings);
     fallbacks::check(configuration, &names, findings);

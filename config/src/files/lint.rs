@@ -6,6 +6,7 @@
 mod auth_services;
 mod authentication;
 mod budgets;
+mod cache;
 mod claims;
 mod combinations;
 mod literals;
@@ -27,6 +28,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
     auth_services::check(configuration, &mut findings);
+    cache::check(configuration, &mut findings);
     claims::check(configuration, &mut findings);
     authentication::check(configuration, &mut findings);
     model_routing::check(configuration, &mut findings);

@@ -29,7 +29,7 @@ pub(crate) fn is_of_protocol_3(source: &str) -> bool {
 fn fits_section(node: &Node, keys: &[Key]) -> bool {
     let Value::Map(entries) = &node.value else { return false };
     entries.iter().all(|(name, value)| {
-        let key = keys.iter().find(|key| key.name == name.text || key.alias == Some(&name.text));
+        let key = keys.iter().find(|key| key.name == name.text || key.aliases.contains(&name.text.as_str()));
         // The two spellings that the shape of a key does not reveal.
         let is_new = match (name.text.as_str(), &value.value) {
             ("quotas", Value::Text(_)) => true,

@@ -138,7 +138,7 @@ fn entries(section: &Value, shape: &Shape) -> Vec<String> {
     let entry = |key: &Key| {
         let value = fields
             .get(key.name)
-            .or_else(|| fields.get(key.alias?))
+            .or_else(|| key.aliases.iter().find_map(|alias| fields.get(*alias)))
             .filter(|value| !is_omitted(value, key))?;
         let written = flow(value, &key.shape);
         let is_same =

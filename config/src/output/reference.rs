@@ -13,8 +13,8 @@ pub struct KeyReference {
     /// Such as `upstreams.NAME.tls.ca` or `routes[].name`. The keys of a shared value type start with the
     /// type's name.
     pub path: String,
-    /// The key's old name, which is still accepted.
-    pub alias: Option<&'static str>,
+    /// The key's old names, which are still accepted.
+    pub aliases: &'static [&'static str],
     /// The accepted values and their bounds.
     pub value: String,
     /// The default, or whether the key is required.
@@ -24,10 +24,10 @@ pub struct KeyReference {
 }
 
 impl KeyReference {
-    /// The key's path with its old name.
-    pub fn alias_path(&self) -> Option<String> {
+    /// The key's path with each of its old names.
+    pub fn alias_paths(&self) -> impl Iterator<Item = String> {
         let name_start = self.path.rfind('.').map_or(0, |dot| dot + 1);
-        Some(format!("{}{}", &self.path[..name_start], self.alias?))
+        self.aliases.iter().map(move |alias| format!("{}{alias}", &self.path[..name_start]))
     }
 }
 
@@ -72,7 +72,7 @@ impl Reference {
             let value = describe(&key.shape);
             self.keys.push(KeyReference {
                 path: path.clone(),
-                alias: key.alias,
+                aliases: key.aliases,
                 value,
                 default,
                 about: key.about.trim(),

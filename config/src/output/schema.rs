@@ -84,11 +84,13 @@ fn section(keys: &[Key]) -> Value {
         };
         properties.insert(key.name.to_owned(), property);
 
-        if let Some(alias) = key.alias {
+        for &alias in key.aliases {
             let mut property = value(&key.shape);
             property["description"] = format!("Alias of `{}`.", key.name).into();
             properties.insert(alias.to_owned(), property);
             all_of.push(either_name(key, alias));
+        }
+        if !key.aliases.is_empty() {
             continue;
         }
         match key.presence {

@@ -59,13 +59,13 @@ macro_rules! configuration {
         pub(crate) fn keys() -> Vec<Key> {
             vec![$(Key {
                 name: stringify!($field),
-                alias: None,
+                aliases: &[],
                 about: concat!($($doc),+),
                 presence: $presence,
                 shape: shape::<$section>($len_max, configuration!(@is_map $($name)?)),
             },)+ $(Key {
                 name: stringify!($only),
-                alias: None,
+                aliases: &[],
                 about: concat!($($only_doc),+),
                 presence: Optional($without),
                 shape: Shape::Section($only_section::keys()),

@@ -161,11 +161,16 @@ impl Route {
         }
     }
 
-    /// The names of the values in its header and rewrite templates.
+    /// The names of the values in its header and rewrite templates, and in its cache key.
     pub fn template_values(&self) -> BTreeSet<&str> {
         let in_headers = self.headers.templates().flat_map(HeaderTemplate::names);
         let in_rewrite = self.rewrite_template().into_iter().flat_map(TargetTemplate::names);
-        in_headers.chain(in_rewrite).filter(|name| self.values.contains_key(*name)).collect()
+        let in_cache_key = self.cache.iter().flat_map(|cache| cache.values());
+        in_headers
+            .chain(in_rewrite)
+            .chain(in_cache_key)
+            .filter(|name| self.values.contains_key(*name))
+            .collect()
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessKind, ForwardAuth};
 use crate::action::{Action, Mirror, Partition, PartitionBy, Respond, Rewrite};
+use crate::cache::Cache;
 use crate::contract::{RouteContract, route_contract};
 use crate::cors::Cors;
 use crate::cost::{Cost, CostKind, OnDisconnect, StatusOrClass, StatusPattern};
@@ -124,6 +125,9 @@ section! {
         /// Request hedging: sends the request to a second endpoint if the first has not responded by then.
         /// The first response wins.
         hedge_after: Option<Duration> = timeout().optional("never"),
+        /// Serves repeated requests from each node's memory. A hit is still authenticated, limited and
+        /// billed.
+        cache: Option<Box<Cache>> = section().boxed().optional("none").since(11),
         /// If every endpoint fails or returns 5xx, a GET receives the last successful response that this node
         /// cached, up to this age.
         #[serde(rename = "last_good_for")]
@@ -199,7 +203,9 @@ impl Route {
 
     /// All claims that the route reads.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
-        self.deciding_claims().chain(self.access.credentials().into_iter().flat_map(|access| access.claims()))
+        let of_access = self.access.credentials().into_iter().flat_map(|access| access.claims());
+        let of_cache = self.cache.iter().flat_map(|cache| cache.claims());
+        self.deciding_claims().chain(of_access).chain(of_cache)
     }
 
     /// The response statuses that are refunded: `refund_on` or its default.

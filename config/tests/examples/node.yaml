@@ -47,7 +47,7 @@ limits:
   quota_keys_max: 2000000
   tokens_cached_max: 200000
   mirrors_max: 128
-  stale_cache_bytes_max: 128MiB
+  cache_bytes_max: 128MiB
   records_max: 100000
   http2:
     streams_max: 200

@@ -10,7 +10,7 @@ use api::monitoring::RequestRecord;
 use api::operators::Role;
 use api::revocations::RevokeRequest;
 use config::gateway::GatewayConfiguration;
-use config::ids::{IssuerName, TeamName};
+use config::ids::{IssuerName, RouteName, TeamName};
 use config::units::show_duration;
 use state::keyring::Keyring;
 use state::keyring::operators::OperatorName;
@@ -54,6 +54,8 @@ pub enum AuthorizationError {
         show_duration(*.length)
     )]
     TrialTooLong { team: TeamName, length: Duration },
+    #[error("Team \"{team}\" may purge only its own routes, and \"{route}\" is not one of them.")]
+    ForeignPurge { team: TeamName, route: RouteName },
     #[error(transparent)]
     Team(#[from] team::Violation),
 }
@@ -122,6 +124,16 @@ pub fn hide_foreign_paths(principal: &Principal, view: &View, records: &mut [Req
         if !record.route.as_ref().is_some_and(|route| scope.owns(route)) {
             record.path = None;
         }
+    }
+}
+
+/// Authorizes purging the cache of `route`.
+pub fn check_purge(principal: &Principal, view: &View, route: &RouteName) -> Result<(), AuthorizationError> {
+    match &principal.team {
+        Some(team) if !scope_of(team, view).owns(route.as_str()) => {
+            Err(AuthorizationError::ForeignPurge { team: team.clone(), route: route.clone() })
+        }
+        _ => Ok(()),
     }
 }
 

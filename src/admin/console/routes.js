@@ -7,7 +7,7 @@ import { recentFailures, unreachableWarning } from "./requests.js";
 
 /**
  * @typedef {{route: string | null, path: string | null} & Record<"hosts" | "methods" | "protection" | "upstreams" | "quotas", string[]>
- *   & Record<"requests" | "rate_limited" | "rejected" | "failed" | "p50_us" | "p99_us", number>} Route
+ *   & Record<"requests" | "rate_limited" | "rejected" | "failed" | "cache_hits" | "cache_misses" | "p50_us" | "p99_us", number>} Route
  */
 
 /** @type {import("./dom.js").Column<Route>[]} */
@@ -19,6 +19,15 @@ const TRAFFIC = [
   ["p50", (it) => (it.p50_us ? took(it.p50_us) : ""), "number"],
   ["p99", (it) => (it.p99_us ? took(it.p99_us) : ""), "number"],
 ];
+
+/** @type {import("./dom.js").Column<Route>[]} */
+const CACHE = [
+  ["Cache hits", (it) => count(it.cache_hits), "number"],
+  ["Cache misses", (it) => count(it.cache_misses), "number"],
+];
+
+/** The cache has columns only if one of the routes has used it. @param {Route[]} routes */
+const trafficOf = (routes) => (routes.some((it) => it.cache_hits || it.cache_misses) ? [...TRAFFIC, ...CACHE] : TRAFFIC);
 
 /** A long list of hosts is cut after this many. The route's page has all. */
 const HOSTS_MAX = 3;
@@ -61,7 +70,7 @@ async function routeList(filters) {
     ["Path", (it) => it.path, "name"],
     ["Methods", (it) => it.path && (it.methods.join(", ") || "all"), "name"],
     ["Protection", (it) => it.path && protectionOf(it), "name"],
-    ...TRAFFIC,
+    ...trafficOf(list.routes),
   ], list.routes, contains ? "No route matches." : "No routes are configured.")];
 }
 
@@ -73,7 +82,7 @@ export function routePage(route) {
   /** @type {Promise<{traffic: Route, configuration: string, unreachable: string[]}>} */
   const details = call(url`v1/routes/${route}`);
   return {
-    "route-traffic": details.then((it) => [unreachableWarning(it.unreachable), figures(TRAFFIC.map(([name, cell]) => [name, cell(it.traffic)])), endpointsLink(it.traffic)]),
+    "route-traffic": details.then((it) => [unreachableWarning(it.unreachable), figures(trafficOf([it.traffic]).map(([name, cell]) => [name, cell(it.traffic)])), endpointsLink(it.traffic)]),
     "route-configuration": details.then((it) => [make("pre", {}, it.configuration)]),
     "route-errors": recentFailures({ route }),
   };

@@ -85,6 +85,10 @@ pub struct RouteTraffic {
     pub rejected: u64,
     /// 5xx responses.
     pub failed: u64,
+    /// Requests that the route's `cache` has served.
+    pub cache_hits: u64,
+    /// Requests that were looked up in the cache, and went to the upstream.
+    pub cache_misses: u64,
     /// The median of the time to the response head, in microseconds.
     pub p50_us: u64,
     /// The 90th percentile of the time to the response head, in microseconds.

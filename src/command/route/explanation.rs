@@ -29,6 +29,9 @@ pub(super) struct Explanation {
     /// Where the matching route sends the requests for each of its models.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub models: Vec<String>,
+    /// What the matching route's `cache` does with the request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cache: Vec<String>,
     /// The path and query that the upstream receives, if the route rewrites them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -74,6 +77,9 @@ pub(super) fn render(explanation: &Explanation) -> String {
     }
     for charge in &explanation.charges {
         text += &format!("  charges {charge}\n");
+    }
+    for line in &explanation.cache {
+        text += &format!("  cache: {line}\n");
     }
     for model in &explanation.models {
         text += &format!("  {model}\n");

@@ -19,7 +19,7 @@ use router::policy::ip_restriction::IpRule;
 use router::{MatchInput, Table};
 
 use super::explanation::{Explanation, OtherRoute};
-use super::models;
+use super::{cache, models};
 
 pub(super) fn explain(
     document: &GatewayConfiguration,
@@ -127,6 +127,7 @@ fn add_effects(
             explanation.charges.push(describe_charge(&charge.cost, quota));
         }
     }
+    explanation.cache = cache::describe(route, received);
     explanation.models = models::describe(document, route, received);
 
     let target = new_target(route, received);

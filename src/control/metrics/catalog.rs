@@ -61,6 +61,9 @@ catalog! {
             "Responses on routes with several upstreams, by selected upstream and status class.";
         VERSION_REQUESTS: Counter "quorumgate_version_requests_total" ["route", "version"]
             "Admitted requests by API version, on routes that have one.";
+        CACHE_REQUESTS: Counter "quorumgate_cache_requests_total" ["route", "result"]
+            "Admitted requests on routes with `cache`, by result."
+            "`result` is `hit`, `miss`, `revalidated`, `stale` or `bypass`.";
         MIRRORED_REQUESTS: Counter "quorumgate_mirrored_requests_total" ["route", "outcome"]
             "Mirrored requests by outcome."
             "`outcome` is the status class of the mirror's response, or `busy`, `too-large`, \

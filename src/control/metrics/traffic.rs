@@ -51,6 +51,11 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
         versions.add(&[route.as_str(), version.as_str()], callers.total());
     }
 
+    let cached = scrape.family(&catalog::CACHE_REQUESTS);
+    for ((route, result), count) in &tally.cache_results {
+        cached.add(&[route.as_str(), result], *count);
+    }
+
     let mirrored = scrape.family(&catalog::MIRRORED_REQUESTS);
     for (route, outcomes) in &tally.mirrors {
         for (outcome, count) in outcomes {

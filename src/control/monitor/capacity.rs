@@ -216,7 +216,7 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "last_good_bytes",
         remedy: None,
-        usage: |node, _| node.upstreams.usage(UpstreamResource::StaleCache),
+        usage: |node, _| node.upstreams.usage(UpstreamResource::ResponseCache),
     },
     Resource {
         name: "forward_auth_results",

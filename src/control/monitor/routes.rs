@@ -143,6 +143,7 @@ fn traffic(
 ) -> RouteTraffic {
     let errors = window.errors.get(name).copied().unwrap_or_default();
     let percentile = |quantile| window.routes.get(name).map_or(0, |latency| latency.quantile_us(quantile));
+    let cache = name.as_ref().and_then(|name| window.cache.get(name)).copied().unwrap_or_default();
     RouteTraffic {
         route: name.as_ref().map(ToString::to_string),
         path: route.map(|route| route.matches.path.to_string()),
@@ -159,6 +160,8 @@ fn traffic(
         rate_limited: errors.rate_limited,
         rejected: errors.rejected,
         failed: errors.failed,
+        cache_hits: cache.hits,
+        cache_misses: cache.misses,
         p50_us: percentile(0.5),
         p90_us: percentile(0.9),
         p99_us: percentile(0.99),

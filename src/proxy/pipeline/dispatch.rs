@@ -1,6 +1,7 @@
 //! The last step: produces the response to an admitted request, from the route itself or from an upstream.
 //!
-//! Idempotency keys, mirroring, stale responses and the route's fallback wrap the upstream call here.
+//! The cache, idempotency keys, mirroring, stale responses and the route's fallback wrap the upstream call
+//! here.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use router::policy::direct;
 use telemetry::exchange::Exchange;
 
 use super::client_terms::client_terms;
-use super::{Dispatched, Gateway, llm_fallback};
+use super::{Dispatched, Gateway, cache, llm_fallback};
 use crate::steps::{Admitted, Destination};
+use crate::upstream::cache::{Audience, StaleAccess};
 use crate::upstream::idempotency::{IdempotentRequest, IdempotentResponse};
-use crate::upstream::stale_cache::Audience;
 use crate::upstream::{self, Outgoing};
 
 pub(super) async fn dispatch(
@@ -34,7 +35,7 @@ pub(super) async fn dispatch(
     }
 
     // The block drops its locals before the wait for the response, which keeps them out of this future.
-    let (mut outgoing, idempotent, stale) = {
+    let (outgoing, idempotent, audience) = {
         // The gateway itself responds to OPTIONS with `Max-Forwards: 0`.
         let is_last_hop = max_forwards::is_exhausted(admitted.received());
         let options = if is_last_hop { Some(direct::options(admitted.rule())) } else { None };
@@ -50,12 +51,31 @@ pub(super) async fn dispatch(
         let audience = Audience::of(&bound);
         let client = client_terms(gateway, bound.admitted(), exchange);
         let outgoing = Outgoing::new(world, gateway.stamp_admissions, bound, interim, client)?;
-        let stale = audience
-            .and_then(|audience| gateway.stale_cache.access(&outgoing, audience, || world.clock.boot()));
-        (outgoing, idempotent, stale)
+        (outgoing, idempotent, audience)
     };
 
-    let result = match idempotent {
+    let result = match audience {
+        Some(audience) if exchange.rule.as_ref().is_some_and(|rule| rule.has_cached_upstream) => {
+            Box::pin(cache::dispatch(gateway, audience, outgoing, idempotent, exchange)).await
+        }
+        audience => {
+            let stale = audience.and_then(|audience| gateway.cache.stale_access(&outgoing, &audience));
+            forward(gateway, outgoing, idempotent, stale, exchange).await
+        }
+    };
+    result.map_err(|rejection| fall_back(exchange, rejection))
+}
+
+/// Sends a request that the cache does not serve.
+#[inline]
+pub(super) async fn forward(
+    gateway: &Gateway,
+    mut outgoing: Box<Outgoing>,
+    idempotent: Option<Box<IdempotentRequest>>,
+    stale: Option<Box<StaleAccess>>,
+    exchange: &mut Exchange,
+) -> Result<Dispatched, Rejection> {
+    match idempotent {
         None => {
             gateway.mirrors.mirror_if_sampled(&mut outgoing);
             let reply = upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await;
@@ -83,9 +103,7 @@ pub(super) async fn dispatch(
                 }
             })
         }
-    };
-
-    result.map_err(|rejection| fall_back(exchange, rejection))
+    }
 }
 
 /// The response of a route without an upstream.

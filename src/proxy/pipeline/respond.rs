@@ -15,7 +15,7 @@ use super::settle::settle;
 use super::{Dispatched, Gateway};
 use crate::response::problem::ErrorFormat;
 use crate::response::{self, ResponseBody, problem, rate_limit};
-use crate::upstream::stale_cache;
+use crate::upstream::cache;
 
 /// What the response needs to know about its request, besides the exchange.
 pub(super) struct ResponseContext {
@@ -35,6 +35,7 @@ pub(super) fn respond(
     let id = exchange.arrival.id;
     let (mut response, rejection) = match outcome {
         Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
+        Ok(Dispatched::Cached(cached)) => (response::cached(id, *cached), None),
         Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, *recorded), None),
         Ok(Dispatched::Metered(response)) => (*response, None),
         Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, *direct), None),
@@ -100,7 +101,7 @@ fn edit_headers(
     rejection: Option<&Rejection>,
     headers: &mut HeaderMap,
 ) {
-    let is_regular_response = rejection.is_none_or(stale_cache::is_served_stale);
+    let is_regular_response = rejection.is_none_or(cache::is_served_stale);
     if is_regular_response {
         let is_own_cookie = |cookie: &HeaderValue| sticky_cookie::is_sticky(&rule.upstreams, cookie);
         rule.edits.apply_to_response(headers, variables, is_own_cookie);

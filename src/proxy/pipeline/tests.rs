@@ -43,15 +43,16 @@ use crate::client::connection::{Accepted, PortSettings};
 use crate::client::handler::Handlers;
 use crate::pacing::Pacer;
 use crate::steps::StepServices;
+use crate::upstream::cache::{PurgeSource, ResponseCache};
 use crate::upstream::endpoints::AllEndpoints;
 use crate::upstream::forward_auth::CachingForwardAuth;
 use crate::upstream::mirror::Mirrors;
 use crate::upstream::pool::Pool;
-use crate::upstream::stale_cache::StaleCache;
 
 mod approval_cache;
 mod auth_requests;
 mod auth_service;
+mod cache;
 mod callers;
 mod corking;
 mod early_responses;
@@ -283,11 +284,12 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         tls_handshake_timeout: Duration::from_secs(5),
         http2: Default::default(),
         mirrors_max: 1,
-        last_good_bytes_max: 1 << 20,
+        cache_bytes_max: 1 << 20,
         records_max: 0,
     };
 
     let (_, views) = watch::channel(Arc::new(View::default()));
+    let purges = PurgeSource { last_index: Arc::default(), views: views.clone() };
     let (_, pushes) = mpsc::channel(1);
     let tokens = Authenticator::without_keyring(10);
     let tenants = Arc::new(TenantCache::new(views.clone()));
@@ -327,7 +329,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         large_buffers: Default::default(),
         upload_windows: Default::default(),
         metered_bodies: Default::default(),
-        stale_cache: StaleCache::new(limits.last_good_bytes_max),
+        cache: ResponseCache::new(limits.cache_bytes_max, world.clock.clone(), purges),
         observers: telemetry::observers(&world, &recorder, None, &tokens, tenants, None),
         recorder,
         ids: RequestIds::new(&world),

@@ -1,6 +1,7 @@
-//! What a response's `Cache-Control`, `Vary` and `Age` allow the stale-if-error cache and the cache of
-//! approvals to do (RFC 9111 and RFC 5861). Pure.
+//! What a response's `Cache-Control`, `Vary` and `Age` allow the response cache and the cache of approvals
+//! to do (RFC 9111 and RFC 5861). Pure.
 
+use std::num::IntErrorKind;
 use std::time::Duration;
 
 use http::header::{self, HeaderMap, HeaderName};
@@ -29,12 +30,11 @@ impl StalePolicy {
     /// `None`: the response must not be served stale.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
         let directives = Directives::parse(headers)?;
-        // `no-cache="x-user"` forbids the reuse of that header.
-        if directives.has("no-store") || directives.arguments("no-cache").any(|it| !it.is_empty()) {
+        if directives.forbids_storing() {
             return None;
         }
 
-        let fresh_s = directives.seconds("s-maxage").or(directives.seconds("max-age"));
+        let fresh_s = directives.lifetime_s();
         let stale_s = directives.seconds("stale-if-error");
         let usable_for = match stale_s {
             Some(0) => return None,
@@ -72,13 +72,22 @@ pub(super) fn approval_vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
     vary(headers)
 }
 
-/// The response's `Age`, or 0.
+/// The response's first `Age`, or 0 if that is invalid.
 pub(super) fn age_s(headers: &HeaderMap) -> u64 {
-    headers.get(header::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0)
+    headers.get(header::AGE).and_then(|age| header_values::items(age).next()).map_or(0, seconds)
+}
+
+/// A number of seconds, which saturates. An invalid one counts as 0.
+fn seconds(text: &str) -> u64 {
+    match text.parse::<u64>() {
+        Ok(seconds) => seconds,
+        Err(error) if *error.kind() == IntErrorKind::PosOverflow => u64::MAX,
+        Err(_) => 0,
+    }
 }
 
 /// The names in `Vary`. `None`: one is `*` or invalid.
-fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
+pub(super) fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
     let names = headers.get_all(header::VARY).iter().flat_map(header_values::items);
     names
         .filter(|name| !name.is_empty())
@@ -87,11 +96,11 @@ fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
 }
 
 /// The name and the argument, which may be empty, of each directive in `Cache-Control`.
-struct Directives<'h>(Vec<(&'h str, &'h str)>);
+pub(super) struct Directives<'h>(Vec<(&'h str, &'h str)>);
 
 impl<'h> Directives<'h> {
     /// `None`: a directive is not ASCII, or has a quoted list, whose items would pass for directives.
-    fn parse(headers: &'h HeaderMap) -> Option<Self> {
+    pub fn parse(headers: &'h HeaderMap) -> Option<Self> {
         let mut directives = Vec::new();
         for item in headers.get_all(header::CACHE_CONTROL).iter().flat_map(header_values::items) {
             if item == INVALID_ITEM || item.matches('"').count() == 1 {
@@ -110,13 +119,23 @@ impl<'h> Directives<'h> {
             .map(|(_, argument)| *argument)
     }
 
-    fn has(&self, name: &'static str) -> bool {
+    pub fn has(&self, name: &'static str) -> bool {
         self.arguments(name).next().is_some()
+    }
+
+    /// `no-cache="x-user"` forbids the reuse of that header.
+    pub fn forbids_storing(&self) -> bool {
+        self.has("no-store") || self.arguments("no-cache").any(|it| !it.is_empty())
+    }
+
+    /// The freshness lifetime for a shared cache.
+    pub fn lifetime_s(&self) -> Option<u64> {
+        self.seconds("s-maxage").or(self.seconds("max-age"))
     }
 
     /// The lowest value of the directive. An invalid value counts as 0.
     fn seconds(&self, name: &'static str) -> Option<u64> {
-        self.arguments(name).map(|argument| argument.parse::<u64>().unwrap_or(0)).min()
+        self.arguments(name).map(seconds).min()
     }
 }
 

@@ -482,6 +482,7 @@ fn may_use_proxy_headers(rule: &RouteRule) -> bool {
         || rule.forward_auth.is_some()
         || rule.issuer_service.is_some()
         || rule.route.keep_request_id
+        || rule.cache.is_some()
         || rule.route.stale_if_error.is_some()
         || rule.edits.request.names().chain(rule.identity_headers.names()).any(ProxyHeaders::may_include)
 }

@@ -6,14 +6,14 @@ use telemetry::upstreams::{ReportedEndpoint, UpstreamInUse, UpstreamReports, Ups
 use world::BootNs;
 use world::capacity::Usage;
 
+use super::cache::ResponseCache;
 use super::capacity::SharedCapacity;
 use super::endpoints::{AllEndpoints, Endpoints};
-use super::stale_cache::StaleCache;
 
 /// The parts of the upstream side that all worker threads share.
 pub struct Reports {
     pub endpoints: AllEndpoints,
-    pub stale_cache: StaleCache,
+    pub cache: ResponseCache,
     pub capacity: SharedCapacity,
 }
 
@@ -60,7 +60,7 @@ impl UpstreamReports for Reports {
             UpstreamResource::DetachedRequests => self.capacity.detached_requests(),
             UpstreamResource::BufferedBodies => self.capacity.metered_bodies.usage(),
             UpstreamResource::IdempotencyProposals => self.capacity.idempotency_proposals(),
-            UpstreamResource::StaleCache => self.stale_cache.usage(),
+            UpstreamResource::ResponseCache => self.cache.usage(),
             UpstreamResource::ForwardAuthResults => self.capacity.forward_auth_results(),
         }
     }

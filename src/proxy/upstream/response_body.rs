@@ -14,8 +14,8 @@ use message::upload::Upload;
 use tokio::time::Instant;
 use world::capacity::Owner;
 
+use super::cache::CacheWriter;
 use super::pool::PooledConnection;
-use super::stale_cache::CacheWriter;
 use super::streaming::STREAM_AFTER;
 
 /// An upstream's response body, with an idle timeout. Its connection returns to the pool at the end of the

@@ -52,7 +52,11 @@ impl<'a> Reusable<'a> {
             rule.contract.is_some() || rule.usage.is_some() || rule.meter.is_some();
         let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
         let services = rule.auth_services().map(|service| &service.upstream.name);
+        let serves_hits_for = self.compiler.source.document.serves_hits_for(route);
+        let has_same_cache = rule.has_cached_upstream == self.compiler.has_cached_upstream(route)
+            && rule.cache.as_ref().is_none_or(|cache| cache.serves_hits_for == serves_hits_for);
         let is_unchanged = has_same_keys
+            && has_same_cache
             && !reads_whole_configuration
             && before == route
             && route.upstreams().chain(mirror).chain(services).all(|name| self.has_same_upstream(name))
@@ -93,13 +97,13 @@ fn has_same_shared_sections(before: &GatewayConfiguration, after: &GatewayConfig
         upstreams: _,
         issuers: _,
         listeners: _,
+        quorum_loss: _,
         // No reusable route reads these.
         models: _,
         contracts: _,
         descriptors: _,
         teams: _,
         acme: _,
-        quorum_loss: _,
     } = before;
 
     *quotas == after.quotas

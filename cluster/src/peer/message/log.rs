@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use state::accounts::AccountsChange;
 use state::audit::AuditEntry;
+use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
 use state::codec::CodecError;
 use state::command::{Batch, Command, ConfigChange, Item, Member, Register, Stamped};
@@ -127,6 +128,8 @@ pub enum CommandV1 {
     EndpointSets(EndpointSetsChange),
     /// As `RateShares`, with reports of draws and new constraints.
     Draws(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>, DrawsChange),
+    /// [`Command::PurgeCache`].
+    PurgeCache(Arc<CachePurge>),
 }
 
 /// [`MemberChange`].
@@ -315,6 +318,7 @@ impl From<&Command> for CommandV1 {
             Command::Contract(chunk) => Self::Contract(chunk.clone()),
             Command::Certificates(change) => Self::Certificates(change.clone()),
             Command::EndpointSets(change) => Self::EndpointSets(change.clone()),
+            Command::PurgeCache(purge) => Self::PurgeCache(purge.clone()),
             Command::AdmitNonVoter(member) => Self::AdmitNonVoter(member.into()),
             Command::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids.clone()),
         }
@@ -340,6 +344,7 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::Contract(chunk) => Self::Contract(chunk),
             CommandV1::Certificates(change) => Self::Certificates(change),
             CommandV1::EndpointSets(change) => Self::EndpointSets(change),
+            CommandV1::PurgeCache(purge) => Self::PurgeCache(purge),
             CommandV1::AdmitNonVoter(member) => Self::AdmitNonVoter(member.try_into()?),
             CommandV1::RemoveNonVoters(ids) => Self::RemoveNonVoters(ids),
             CommandV1::Tenants(stamped, change) => {

@@ -146,6 +146,7 @@ fn check_forwarding(route: &Route, path: &ValuePath<'_>, findings: &mut Findings
 
 fn check_direct_response(route: &Route, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     for (key, is_set) in [
+        ("cache", route.cache.is_some()),
         ("fallback", route.fallback.is_some()),
         ("hedge_after", route.hedge_after.is_some()),
         ("stale_if_error", route.stale_if_error.is_some()),

@@ -51,9 +51,9 @@ section! {
         tokens_cached_max: u32 = Number(1..=10_000_000).or("100000"),
         /// Maximum concurrent mirrored requests per data-plane thread. Further requests are not mirrored.
         mirrors_max: u32 = Number(1..=100_000).or("64"),
-        /// Size of the response cache for routes with `stale_if_error`.
+        /// Size of the response cache, for routes with `cache` or `stale_if_error`.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
-        last_good_bytes_max as "stale_cache_bytes_max" alias "last_good_bytes_max": usize =
+        cache_bytes_max alias "stale_cache_bytes_max" alias "last_good_bytes_max": usize =
             Size(0..=1 << 40).or("64MiB"),
         /// Maximum request records kept for `quorumgate explain`. `0` disables them.
         /// The default shrinks in proportion to a memory limit below 1 GiB.

@@ -51,8 +51,8 @@ impl MemoryLimit {
                 *count = self.scale(*count);
             }
         }
-        if is_default("stale_cache_bytes_max") {
-            limits.last_good_bytes_max = self.scale(limits.last_good_bytes_max as u32) as usize;
+        if is_default("cache_bytes_max") {
+            limits.cache_bytes_max = self.scale(limits.cache_bytes_max as u32) as usize;
         }
     }
 }
@@ -86,7 +86,7 @@ mod tests {
             keys_max: 250_000,
             tokens_cached_max: 25_000,
             records_max: 7_500,
-            last_good_bytes_max: 16 << 20,
+            cache_bytes_max: 16 << 20,
             ..Limits::default()
         };
         assert_eq!(limits(Some(256 << 20), ""), quarter);

@@ -73,7 +73,13 @@ impl Source for Advertise {
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
         let shape = text(parse_host_port).shape();
-        vec![Key { name, alias: None, about, presence: Presence::Optional("the address in `listen`"), shape }]
+        vec![Key {
+            name,
+            aliases: &[],
+            about,
+            presence: Presence::Optional("the address in `listen`"),
+            shape,
+        }]
     }
 
     fn read(&self, name: &'static str, fields: &Fields<'_>, diagnostics: &mut Diagnostics) -> Option<String> {
@@ -100,7 +106,7 @@ impl Source for TlsOrPlaintext {
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
         let plaintext =
             "Disables TLS between nodes, which must then use loopback addresses. For local testing.";
-        let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
+        let key = |name, about, presence, shape| Key { name, aliases: &[], about, presence, shape };
         vec![
             key(name, about, Presence::Optional("none"), section::<TlsFiles>().shape()),
             key("plaintext", plaintext, Presence::Default("false"), Shape::Boolean),

@@ -118,7 +118,7 @@ fn amount_shapes() -> Vec<Shape> {
 const SOFT_KEYS: [&str; 2] = ["included", "up_to"];
 
 fn soft_shape() -> Shape {
-    let key = |name, about, shape| Key { name, alias: None, about, presence: Presence::Required, shape };
+    let key = |name, about, shape| Key { name, aliases: &[], about, presence: Presence::Required, shape };
     Shape::Section(vec![
         key(
             "included",
@@ -205,7 +205,7 @@ impl Source for OwnLimit {
     type Value = LimitValue;
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
+        let key = |name, about, presence, shape| Key { name, aliases: &[], about, presence, shape };
         let concurrent = "A concurrency limit: the most requests in progress at once, WebSockets included.";
         vec![
             key(name, about, Presence::OneOf, RateOrAmount.shape()),

@@ -112,6 +112,7 @@ impl Route {
             stream_idle_timeout: _,
             idempotency_keys: _,
             importance: _,
+            cache: _,
             stale_if_error: _,
             fallback: _,
             rewrite_location: _,

@@ -141,7 +141,7 @@ impl Source for CertificateAndKey {
     fn keys(&self, _: &'static str, about: &'static str) -> Vec<Key> {
         let key = |name, about| Key {
             name,
-            alias: None,
+            aliases: &[],
             about,
             presence: Presence::Optional("none"),
             shape: any_text().shape(),

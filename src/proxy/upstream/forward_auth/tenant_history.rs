@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use world::capacity::Owner;
 
 use super::store::FairStore;
-use crate::upstream::stale_cache::variant;
+use crate::upstream::cache::variant;
 
 /// How long a caller is remembered after its approval has expired.
 const RETENTION: Duration = Duration::from_secs(3_600);

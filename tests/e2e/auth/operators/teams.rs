@@ -149,3 +149,16 @@ fn a_team_sees_the_paths_of_its_own_routes_only() {
         }
     }
 }
+
+#[test]
+fn a_team_purges_only_the_cache_of_its_own_routes() {
+    let teams = Teams::start();
+    teams.cluster.activate(&BASE.replace("access: public", "access: public, cache: {}"));
+    let pay = teams.add_operator("pay");
+
+    ok(&teams.run(&pay, "", &["cache", "purge", "--route", "pay-eu"]));
+    assert_fails(
+        &teams.run(&pay, "", &["cache", "purge", "--route", "shop"]),
+        "may purge only its own routes",
+    );
+}

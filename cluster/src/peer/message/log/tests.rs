@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use config::ids::{EndpointSetName, NodeName};
 use state::blob::Blob;
+use state::cache_purges::{CachePurge, Selection};
 use state::certificates::CertificateChange;
 use state::codec::encode;
 use state::command::{Command, Member};
@@ -42,6 +43,20 @@ fn a_contract_chunk_keeps_its_bytes() {
 #[test]
 fn a_certificate_change_keeps_its_bytes() {
     assert_eq!(encode(&CommandV1::Certificates(CertificateChange::Remove("a".to_owned()))), [17, 1, 1, b'a']);
+}
+
+#[test]
+fn a_cache_purge_keeps_its_bytes() {
+    let route = config::ids::RouteName::parse("r").expect("a name");
+    let upstream = config::ids::UpstreamName::parse("u").expect("a name");
+    let purge = CachePurge(vec![
+        Selection::Route { route, tenant: None, path: Some("/".to_owned()), group: None },
+        Selection::Upstream { upstream, group: None },
+    ]);
+    assert_eq!(
+        encode(&CommandV1::PurgeCache(purge.into())),
+        [20, 2, 0, 1, b'r', 0, 1, 1, b'/', 0, 1, 1, b'u', 0]
+    );
 }
 
 #[test]

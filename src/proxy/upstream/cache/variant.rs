@@ -4,7 +4,7 @@ use auth::caller_id::hash;
 use http::{HeaderMap, HeaderName};
 use router::RouteRule;
 
-use super::Digest;
+use super::store::Digest;
 
 /// Headers that differ between a caller's requests for the same content.
 const INCIDENTAL_HEADERS: &[&str] = &[
@@ -85,7 +85,7 @@ pub(super) fn shared(vary: &[HeaderName], headers: &HeaderMap) -> Digest {
 }
 
 /// A digest of the keyed headers, whatever the order of their names.
-fn digest(headers: &HeaderMap, is_keyed: impl Fn(&HeaderName) -> bool) -> Digest {
+pub(super) fn digest(headers: &HeaderMap, is_keyed: impl Fn(&HeaderName) -> bool) -> Digest {
     let mut keyed: Vec<_> = headers.iter().filter(|&(name, _)| is_keyed(name)).collect();
     // The sort is stable, so the values of one name keep their order.
     keyed.sort_by_key(|&(name, _)| name.as_str());

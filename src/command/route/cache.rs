@@ -1,0 +1,53 @@
+//! Describes what the matching route's `cache` does with a request.
+
+use config::cache::Sharing;
+use config::route::Route;
+use config::units::show_duration;
+use http::header;
+use message::cache_bypass::Bypass;
+use message::received::Received;
+
+/// One sentence per line. Empty if the route has no `cache`.
+pub(super) fn describe(route: &Route, received: &Received) -> Vec<String> {
+    let Some(cache) = &route.cache else { return Vec::new() };
+    if let Some(bypass) = Bypass::of(route, received.method(), received.headers()) {
+        return vec![format!("bypassed, because {}", bypass.reason())];
+    }
+
+    let audience = match cache.sharing() {
+        Sharing::Caller => "one caller with the same headers, or all anonymous callers if it is `public`",
+        Sharing::Tenant => "all callers of a tenant",
+        Sharing::All => "every caller that the route admits",
+    };
+    let mut lines = vec![format!("a response serves {audience}")];
+
+    let keyed = route.cache_key_headers();
+    let mut parts: Vec<String> = cache.claims().map(|name| format!("the claim {name}")).collect();
+    parts.extend(keyed.iter().map(|name| format!("the header {name}")));
+    parts.extend(cache.values().map(|name| format!("the value {name}")));
+    if !parts.is_empty() {
+        lines.push(format!("the key also has {}", parts.join(", ")));
+    }
+
+    lines.push(match cache.keep_for {
+        Some(keep_for) => {
+            format!("a response that states no lifetime is kept for {}", show_duration(keep_for))
+        }
+        None => "a response that states no lifetime is not stored, because there is no `keep_for`".to_owned(),
+    });
+    lines.push("a response with `no-store`, `Vary: *` or `Set-Cookie` is not stored".to_owned());
+
+    let is_removed = route.headers.request.remove.iter().any(|name| name == "authorization");
+    let is_unverified = route.access.credentials().is_none() && route.forward_auth.is_none();
+    if is_unverified
+        && received.headers().contains_key(header::AUTHORIZATION)
+        && !is_removed
+        && !keyed.contains(&"authorization")
+    {
+        lines.push(
+            "only a `public` response is stored, because the route does not verify `Authorization`"
+                .to_owned(),
+        );
+    }
+    lines
+}

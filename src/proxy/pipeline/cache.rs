@@ -1,0 +1,92 @@
+//! Dispatches a request whose upstream has a route with `cache`: a read may be served from the cache, and a
+//! write may purge it.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, StatusCode};
+use message::cache_bypass::Bypass;
+use message::rejection::Rejection;
+use telemetry::cache::CacheResult;
+use telemetry::exchange::Exchange;
+
+use super::dispatch::forward;
+use super::{Dispatched, Gateway};
+use crate::upstream::Outgoing;
+use crate::upstream::cache::{self, Audience, CacheStatus, Lookup};
+use crate::upstream::idempotency::IdempotentRequest;
+
+pub(super) async fn dispatch(
+    gateway: &Gateway,
+    audience: Arc<Audience>,
+    mut outgoing: Box<Outgoing>,
+    idempotent: Option<Box<IdempotentRequest>>,
+    exchange: &mut Exchange,
+) -> Result<Dispatched, Rejection> {
+    let view = &gateway.services.freshness;
+    let write = gateway.cache.begin_write(&audience, &outgoing, view)?;
+    let lookup = gateway.cache.look_up(&audience, &mut outgoing, view).await?;
+
+    // Only a hit needs no large future.
+    let (mut dispatched, mut status) = match lookup {
+        Some(Lookup::Hit(response)) => (Dispatched::Cached(response), Some(CacheStatus::Hit)),
+        other => Box::pin(request(gateway, &audience, outgoing, idempotent, other, exchange)).await?,
+    };
+    exchange.cache = status.map(CacheStatus::result);
+
+    let (code, headers) = dispatched.head_mut();
+    if let Some(write) = write
+        && !write.finish(code, headers).await
+    {
+        status = Some(CacheStatus::PurgePending);
+    }
+    if let Some(status) = status {
+        status.add_to(headers);
+    }
+    Ok(dispatched)
+}
+
+/// Sends a request that was not a hit. `lookup` is `None` on a route without `cache`.
+async fn request(
+    gateway: &Gateway,
+    audience: &Arc<Audience>,
+    mut outgoing: Box<Outgoing>,
+    idempotent: Option<Box<IdempotentRequest>>,
+    lookup: Option<Lookup>,
+    exchange: &mut Exchange,
+) -> Result<(Dispatched, Option<CacheStatus>), Rejection> {
+    let bypass = match lookup {
+        Some(Lookup::Miss(fill)) => {
+            gateway.mirrors.mirror_if_sampled(&mut outgoing);
+            exchange.cache = Some(CacheResult::Miss);
+            let filled = fill.run(&gateway.pool, &gateway.detached, outgoing, &mut exchange.attempts).await;
+            if filled.as_ref().is_err_and(cache::is_served_stale) {
+                exchange.cache = Some(CacheResult::Stale);
+            }
+            return filled.map(|(response, status)| (Dispatched::Cached(Box::new(response)), Some(status)));
+        }
+        Some(Lookup::Bypass(bypass)) => Some(bypass),
+        Some(Lookup::Hit(_)) | None => None,
+    };
+    exchange.cache = bypass.map(|_| CacheResult::Bypass);
+
+    // A stale response may have been purged too.
+    let stale = if bypass == Some(Bypass::NoViewLease) {
+        None
+    } else {
+        gateway.cache.stale_access(&outgoing, audience)
+    };
+    let dispatched = forward(gateway, outgoing, idempotent, stale, exchange).await?;
+    Ok((dispatched, bypass.map(CacheStatus::Bypass)))
+}
+
+impl Dispatched {
+    fn head_mut(&mut self) -> (StatusCode, &mut HeaderMap) {
+        match self {
+            Self::Upstream(reply) => (reply.response.status(), reply.response.headers_mut()),
+            Self::Cached(response) => (response.status(), response.headers_mut()),
+            Self::Recorded(response) => (response.status(), response.headers_mut()),
+            Self::Metered(response) => (response.status(), response.headers_mut()),
+            Self::Direct(response) => (response.status(), response.headers_mut()),
+        }
+    }
+}
