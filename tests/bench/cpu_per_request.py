@@ -8,7 +8,7 @@ With several --workers, nothing is pinned to a core. With --simultaneous, the ru
 slows them alike; their latency then means nothing. Needs two cores, nginx, wrk and h2load.
 
 Each workload gets new processes and a warm-up. `1000-tenants-cold` gets new processes for each round, and no warm-up.
-nginx does the same work as quorumgate in the TLS, access log and 1 MB workloads; workloads.py has its settings.
+nginx does the same work as quorumgate in the TLS, access log, cache and 1 MB workloads; workloads.py has its settings.
 It checks no credential and no limit, except in `readme`: there it calls Redis (see redis_peer.py), which shares its core and counts too.
 """
 
@@ -122,7 +122,7 @@ class Testbed:
         settings = https_settings(https, self.pki)
         if workload.access_log:
             settings += f"access_log: {{file: {folder}/access.log}}"
-        text = configuration(self.upstream, variant.routes)
+        text = configuration(self.upstream, variant.routes, is_cached=workload.is_cached)
         with cluster(variant.binary, text, last_node_settings=settings, workers=variant.workers) as (nodes, secret):
             if workload.api_keys:
                 create_api_keys(nodes[0].admin, workload.tenants)

@@ -61,6 +61,8 @@ class Workload:
     is_cold: bool = False
     full_handshake: bool = False
     access_log: bool = False
+    # The route has `cache`, which older builds reject.
+    is_cached: bool = False
     request_bytes: int = 0
     response_bytes: int = 100
     # The status of every response, once the tenants have used up their limits.
@@ -113,6 +115,7 @@ WORKLOADS = {
     # Few connections, because a transfer that is unfinished at the end of a run costs CPU time but is not counted.
     "1mb-download": Workload("/plain/large/download", response_bytes=LARGE_BODY_BYTES, connections=16),
     "1mb-upload": Workload("/plain/large/upload", request_bytes=LARGE_BODY_BYTES, connections=16),
+    "cache-hit": Workload("/cached", is_cached=True),
     "jwt": Workload("/jwt", tenants=1),
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
@@ -145,7 +148,7 @@ NGINX_LOG_FIELDS = {
 NGINX_STREAMING = "proxy_request_buffering off; client_body_buffer_size 256k; proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;"
 
 
-def configuration(upstream_port, routes=0, quotas=""):
+def configuration(upstream_port, routes=0, quotas="", is_cached=False):
     """Unused routes are added until there are `routes`. `quotas` has the lines of additional quotas."""
     route = "  - {{name: {0}, match: {{path: /{0}}}, upstream: service, {1}}}\n".format
     text = f"""
@@ -172,6 +175,8 @@ quotas:
     # This bucket fills too slowly for rate shares, so its requests draw.
     text += route("hourly", "access: {issuers: [dev]}, quotas: [per-hour]")
     text += route("orders", "access: {api_keys: true}, quotas: [per-second, per-month]")
+    if is_cached:
+        text += route("cached", "access: public, cache: {key: all, keep_for: 1h}")
     return text + "".join(route(f"other-{number}", "access: public") for number in range(routes - text.count("match:")))
 
 
@@ -210,10 +215,12 @@ def nginx(folder, listen, upstream_port=None, access_lua=None):
     """One nginx process. It proxies to `upstream_port`, or else is the upstream. `listen` has its `listen` directives.
     `access_lua` is a Lua module that returns the function to run before each request is proxied."""
     folder.mkdir()
-    upstream = ""
+    upstream = cached = ""
     if upstream_port:
         location = proxy_directives(folder)
         upstream = f"upstream service {{ server 127.0.0.1:{upstream_port}; keepalive 128; keepalive_requests 1000000000; }}"
+        upstream += f"proxy_cache_path {folder}/cache keys_zone=responses:1m use_temp_path=off;"
+        cached = "location /cached { proxy_pass http://service; proxy_cache responses; proxy_cache_valid 200 1h; }"
     else:
         location = upstream_directives(folder)
         (folder / "download").write_bytes(LARGE_BODY_BYTES * b"x")
@@ -232,7 +239,7 @@ http {{
   log_format json escape=json '{json.dumps(NGINX_LOG_FIELDS, separators=(",", ":"))}';
   {lua_path}
   {upstream}
-  server {{ {listen} location / {{ {location} }} }}
+  server {{ {listen} location / {{ {location} }} {cached} }}
 }}""")
     process = subprocess.Popen(["nginx", "-p", folder, "-c", folder / "nginx.conf"])
     try:
