@@ -1,6 +1,7 @@
 //! The history of a run: its events, in order.
 
 pub mod bills;
+pub mod cache;
 pub mod certificates;
 pub mod endpoint_sets;
 pub mod event;

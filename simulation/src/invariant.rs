@@ -14,7 +14,8 @@ mod approvals;
 pub mod at_most_once;
 pub mod authorization;
 pub mod automatic_rollback;
-pub mod charging;
+pub mod cache_purges;
+mod charging;
 mod clock_drift;
 pub mod config_durability;
 pub mod crashes;
@@ -126,6 +127,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(introspection::Introspection::new(plan)),
         Box::new(expression_results::ExpressionResults::new(plan)),
         Box::new(stale_responses::StaleResponses::new(plan)),
+        Box::new(cache_purges::CachePurges::new(plan)),
         Box::new(charging::Charging::new(plan)),
         Box::new(sticky_split::StickySplit::new(plan)),
         Box::new(valid_tokens::ValidTokens::new(plan)),

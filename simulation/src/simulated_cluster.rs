@@ -5,6 +5,7 @@ mod api_keys;
 mod billing;
 mod bodies;
 mod ca;
+mod cache;
 mod certificates;
 mod clients;
 mod crash_loop;

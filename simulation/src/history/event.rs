@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::usage::UsageRow;
 
 use crate::faults::{PanicPoint, TenantChange};
+use crate::history::cache::CacheEvent;
 use crate::history::certificates::CertificateEvent;
 use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::request::{RequestNumber, Target, Token};
@@ -406,6 +407,7 @@ pub enum Event {
         open: BTreeMap<u16, String>,
     },
     Holdings(Holdings),
+    Cache(CacheEvent),
     Certificate(CertificateEvent),
     EndpointSet(EndpointSetEvent),
     /// The non-voters in the status of a leader with a quorum. Recorded only in plans with non-voters.

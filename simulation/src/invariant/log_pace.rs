@@ -1,7 +1,7 @@
 //! Requests under rate limits cause at most 100 log entries per second, whatever clients send.
 //!
-//! Operators' changes, accounts and idempotency keys may cause more, and a fault can delay commits so that
-//! they arrive together. So plans with accounts or idempotency keys are not checked, and others only before
+//! Operators' changes, accounts, idempotency keys and cache purges may cause more, and a fault can delay
+//! commits so that they arrive together. So plans with one of those are not checked, and others only before
 //! their first fault. Source: `docs/internals/over-limit.md`, the pace of the log.
 
 use config::quota::Limit;
@@ -27,6 +27,7 @@ impl LogPace {
     pub fn new(plan: &Plan) -> Self {
         let may_exceed = |revision: &Revision| {
             revision.has_accounts()
+                || !revision.document.cached_upstreams().is_empty()
                 || revision.document.routes.iter().any(|route| route.idempotency_keys.is_some())
         };
         Self { is_exempt: plan.setup.gateway.iter().any(may_exceed), allowed: None, last_index: 0 }

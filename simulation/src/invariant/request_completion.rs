@@ -29,8 +29,9 @@ pub struct RequestCompletion {
 impl RequestCompletion {
     pub fn new(revisions: &[Revision]) -> Self {
         let routes = revisions.iter().flat_map(|revision| &revision.document.routes);
-        let with_substitutes =
-            routes.filter(|route| route.stale_if_error.is_some() || route.fallback.is_some());
+        let with_substitutes = routes.filter(|route| {
+            route.cache.is_some() || route.stale_if_error.is_some() || route.fallback.is_some()
+        });
         Self {
             routes_with_queues: routes_with_queues(revisions),
             routes_with_substitutes: with_substitutes.map(|route| route.name.to_string()).collect(),

@@ -1,6 +1,6 @@
 //! A route with `stale_if_error` serves a stored response only after an upstream has begun to fail, only to
 //! the caller for which its node stored it, and only up to the configured age. Simulated upstreams send no
-//! `Cache-Control: public`, so no response is shared. Source: `docs/guides/stale-responses.md`.
+//! `Cache-Control: public`, so no response is shared. Source: `docs/guides/cache.md`.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ impl StaleResponses {
     pub fn new(plan: &Plan) -> Self {
         let mut routes: BTreeMap<String, StaleRoute> = BTreeMap::new();
         for route in plan.setup.gateway.iter().flat_map(|revision| &revision.document.routes) {
-            let Some(age_max) = route.stale_if_error else { continue };
+            // A hit looks like a stale response, and `cache_purges` checks both.
+            let (Some(age_max), None) = (route.stale_if_error, &route.cache) else { continue };
             let stale = routes.entry(route.name.to_string()).or_default();
             stale.age_ns_max = stale.age_ns_max.max(longest_true_ns(plan, age_max));
             stale.is_public |= route.access == Access::Public;

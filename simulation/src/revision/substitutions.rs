@@ -15,6 +15,7 @@ use config::upstream::{Endpoint, Upstream};
 
 use super::access::{API_KEY_SCOPES_MAX, api_key_scopes, has_only_api_keys};
 use super::expressions;
+use crate::history::cache::ITEM_HEADER;
 use crate::machine::addresses::{
     NUMBER, NUMBER_HEADERS, SHARED_HOST_ENDPOINTS_MAX, UPSTREAM_HOSTS, address_of,
 };
@@ -154,6 +155,12 @@ impl Substitutions {
         let name = route.name.as_str();
         self.note(route.forward_auth.take().is_some(), name, "Forward auth allows every request");
         self.note(route.ip_restriction.take().is_some(), name, IP_RESTRICTIONS);
+        // The invariants see a charge only at an upstream, and clients do not send their real URLs.
+        let has_items = route.cache.iter().flat_map(|cache| cache.headers()).any(|name| name == ITEM_HEADER);
+        let has_values = route.cache.iter().any(|cache| cache.values().next().is_some());
+        if !has_items || has_values || !route.charges.is_empty() {
+            self.note(route.cache.take().is_some(), name, "Every request is a cache miss");
+        }
         self.note(route.mirror.take().is_some(), name, "Mirroring is left out");
         self.note(
             route.lifecycle.take().is_some_and(|it| it.sunset.is_some()),

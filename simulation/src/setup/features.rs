@@ -5,6 +5,7 @@
 //! and others combine several. A feature changes the gateway configurations, and may add clients and faults.
 
 mod accounts;
+mod cache;
 mod callers;
 mod draft;
 mod expressions;
@@ -26,7 +27,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 19] = [
+const FEATURES: [Feature; 20] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -41,6 +42,8 @@ const FEATURES: [Feature; 19] = [
     Feature { name: "more tenants", one_in: 3, add: callers::add_tenants },
     // No other feature copies its client, whose pauses must stay empty.
     Feature { name: "pausing tenant", one_in: 4, add: rate_limits::add_pausing_tenant },
+    // No other feature copies its routes, which have no quotas.
+    Feature { name: "response cache", one_in: 4, add: cache::add_cache },
     Feature { name: "API keys", one_in: 4, add: callers::use_api_keys },
     Feature { name: "load balancer", one_in: 5, add: callers::add_load_balancer },
     Feature { name: "account settings", one_in: 3, add: accounts::vary_settings },

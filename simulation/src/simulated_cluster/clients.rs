@@ -27,6 +27,7 @@ use super::metered;
 use super::provider::ProviderKeys;
 use super::scripts::Scripts;
 use super::sessions;
+use crate::history::cache::CacheEvent;
 use crate::history::event::{self, Event, RequestEnd};
 use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
@@ -482,6 +483,10 @@ impl Client {
         }
         if !is_head && echo == Some(number) {
             self.verify_body(number, &response);
+        }
+
+        if super::cache::confirms_purge(response.headers()) {
+            self.shared.recorder.record(Event::Cache(CacheEvent::WriteConfirmed { number }));
         }
 
         let why = problem(response.body()).to_owned();

@@ -135,6 +135,9 @@ pub async fn operate(operator: Operator) -> Ended {
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().watch_listeners());
     tokio::spawn(operator.clone().init_wiped_nodes());
+    if operator.setup.gateway.iter().any(|revision| !revision.document.cached_upstreams().is_empty()) {
+        tokio::spawn(operator.clone().purge_caches());
+    }
 
     if operator.setup.has_accounts() || !operator.changed_tenants.is_empty() {
         tokio::spawn(operator.clone().execute_billing_orders());

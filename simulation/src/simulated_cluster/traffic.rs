@@ -103,7 +103,8 @@ impl SimulatedCluster {
         }
 
         // Logged requests have URLs of their own, which plans omit, so none may get another's response.
-        let may_get_stale_response = route.stale_if_error.is_some() && client.replay.is_none();
+        let stores_responses = route.stale_if_error.is_some() || route.cache.is_some();
+        let may_get_stored_response = stores_responses && client.replay.is_none();
         // Runs of one log must have the same requests, however long their recovery takes.
         let whole_run = client.replay.is_some().then_some((0, self.plan.for_ms));
         Behaviour {
@@ -115,7 +116,7 @@ impl SimulatedCluster {
             credential: access::credential_sent(&self.plan.setup.gateway, &client.route, client.token),
             target: Arc::new(target),
             inputs: client.inputs.clone(),
-            number_header: if may_get_stale_response { UNKEYED_NUMBER } else { NUMBER },
+            number_header: if may_get_stored_response { UNKEYED_NUMBER } else { NUMBER },
             every: Duration::from_nanos((client.rate.per_ns / client.rate.tokens).max(1)),
             at_once: client.at_once,
             spread: client.spread,

@@ -40,7 +40,7 @@ use crate::revision::renames::FirstNames;
 use crate::revision::sessions::called_issuer;
 use crate::simulated_cluster::bodies::{self, content, has_body};
 use crate::simulated_cluster::scripts::Scripts;
-use crate::simulated_cluster::{deadlines, metered, sessions};
+use crate::simulated_cluster::{cache, deadlines, metered, sessions};
 
 /// An open connection notices within this time that its upstream refuses connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -205,7 +205,7 @@ async fn response(
     let script = upstream.scripts.get(number);
     let is_logged = script.as_ref().is_some_and(|script| script.is_logged());
 
-    let response = Response::builder().header(NUMBER, number);
+    let response = cache::with_group(Response::builder().header(NUMBER, number), &request);
     let intended = match script {
         Some(script) => {
             let version = request.version();

@@ -60,12 +60,12 @@ pub(super) fn upstream(name: &str) -> String {
     )
 }
 
-fn action(upstream: &str) -> Action {
+pub(super) fn action(upstream: &str) -> Action {
     Action::Upstream(UpstreamName::parse(upstream).expect("a valid name"))
 }
 
 /// Only a safe request is hedged, or gets a stored response.
-fn reader(route: &str, client: ClientPlan) -> ClientPlan {
+pub(super) fn reader(route: &str, client: ClientPlan) -> ClientPlan {
     ClientPlan {
         route: route.to_owned(),
         method: "GET".to_owned(),
