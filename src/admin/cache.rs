@@ -23,8 +23,8 @@ enum InvalidPurge {
     #[error("Route \"{0}\" stores no responses, because it has neither `cache` nor `stale_if_error`.")]
     NoCache(RouteName),
     #[error(
-        "The path is a prefix such as /catalog/7. It starts with a slash, has no query and no `*`, and has at \
-         most {PATH_BYTES_MAX} bytes."
+        "The path is a prefix such as /catalog/7. It starts with a slash, has no query and no `*`, and has \
+         at most {PATH_BYTES_MAX} bytes."
     )]
     Path,
     #[error(

@@ -4,6 +4,7 @@
 //! traces) and the hooks of [`Exchange::on_end`] each see it exactly once.
 
 mod interruption;
+mod tcp;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,11 +29,13 @@ use message::variables::Variables;
 use quota::cost::Measurement;
 use router::charging::settlement::{Settled, Settlement};
 use router::policy::challenge::Challenge;
+use router::policy::expressions::RetainedRequest;
 use router::{Cohort, RouteRule};
 use tokio::time::Instant;
 use world::capacity::Owner;
 
 pub use self::interruption::Handover;
+pub use self::tcp::TcpDetails;
 use super::cache::CacheResult;
 use super::model_calls::ModelAttempts;
 use super::operations::Validation;
@@ -51,6 +54,9 @@ pub trait ExchangeObserver: Send + Sync {
 
     /// See [`Exchange::report_abort`].
     fn aborted(&self, _exchange: &Exchange) {}
+
+    /// Called when the upstream of a TCP route has accepted a connection. `ended` follows when it closes.
+    fn tcp_opened(&self, _exchange: &Exchange) {}
 }
 
 /// See [`Exchange::on_end`].
@@ -113,6 +119,8 @@ pub struct Exchange {
     pub rule: Option<Arc<RouteRule>>,
     /// `None`: the route has no header templates, and does not keep a proxy's request ID.
     pub variables: Option<Arc<Variables>>,
+    /// Set once the request has passed its rules, if a value of the route reads the response.
+    pub retained_request: Option<Arc<RetainedRequest>>,
     /// `None`: the route is public, or the request has no credential that the gateway knows.
     pub identity: Option<Arc<Identity>>,
     /// Whether the authentication step has rejected the request. `identity` then only names the credential's
@@ -147,6 +155,8 @@ pub struct Exchange {
     pub response_bytes: u64,
     /// Bytes that the client sent through a tunnel.
     pub tunnel_request_bytes: u64,
+    /// Set if it is not a request, but a connection for the TCP routes.
+    pub tcp: Option<Box<TcpDetails>>,
 }
 
 /// Request details for the access log, as the client sent them.
@@ -158,6 +168,8 @@ pub struct Target {
     pub host: Option<Box<str>>,
     pub referer: Option<HeaderValue>,
     pub user_agent: Option<HeaderValue>,
+    /// One for each name in `access_log.headers`.
+    pub headers: Vec<Option<String>>,
 }
 
 /// The attempts to send a request to its upstream.
@@ -214,6 +226,10 @@ pub enum ResponseEnd {
     TunnelIdle,
     /// One of a tunnel's two connections failed.
     TunnelBroken,
+    /// A TCP connection was still open `limits.drain_timeout` after its route, listener or node began to go.
+    Drained,
+    /// A TCP connection had to make room for that of another address.
+    Evicted,
     /// The head of an HTTP/1.1 request exceeded a size limit.
     HeadTooLarge,
     /// The head of an HTTP/1.1 request did not arrive in time.
@@ -231,6 +247,8 @@ impl ResponseEnd {
             Self::SlotExpired => Some("slot-expired"),
             Self::TunnelIdle => Some("tunnel-idle"),
             Self::TunnelBroken => Some("tunnel-broken"),
+            Self::Drained => Some("drain-timeout"),
+            Self::Evicted => Some("evicted"),
             Self::HeadTooLarge => Some("headers-too-large"),
             Self::HeadTimeout => Some("header-timeout"),
         }
@@ -275,6 +293,7 @@ impl Exchange {
             cohort: None,
             rule: None,
             variables: None,
+            retained_request: None,
             identity: None,
             is_identity_rejected: false,
             challenge: None,
@@ -292,6 +311,7 @@ impl Exchange {
             end: ResponseEnd::ClientLeft,
             response_bytes: 0,
             tunnel_request_bytes: 0,
+            tcp: None,
         })
     }
 

@@ -20,6 +20,7 @@ use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
 use super::slo::SloCounters;
+use super::tcp::TcpTally;
 use super::tenant_counts::TenantCounts;
 use super::worker_load::{LoadChange, LoadTracker, WorkerLoad};
 
@@ -43,16 +44,21 @@ pub struct ResponseSample<'a> {
 }
 
 impl ExchangeObserver for Recorder {
+    fn tcp_opened(&self, exchange: &Exchange) {
+        self.count_in_trial(exchange);
+        if let Some(route) = exchange.route() {
+            self.tally.lock().tcp.record_open(route);
+        }
+    }
+
     fn ended(&self, exchange: &Exchange) {
+        if exchange.tcp.is_some() {
+            return self.tcp_closed(exchange);
+        }
         if let Some(call) = ModelCall::of(exchange) {
             self.tally.lock().model_calls.record(exchange, &call);
         }
-        // A hit says nothing about the upstream that a canary has selected.
-        if let Some(cohort) = &exchange.cohort
-            && exchange.cache != Some(CacheResult::Hit)
-        {
-            self.trial.lock().count(cohort, exchange.status);
-        }
+        self.count_in_trial(exchange);
 
         let mut tally = self.tally.lock();
         if let Some(settlement) = &exchange.settlement {
@@ -176,11 +182,14 @@ pub struct Tally {
     pub branches: BTreeMap<RouteName, Branches>,
     /// For routes with SLOs.
     pub objectives: SloCounters,
+    /// Credentials that `ignore_invalid` has removed.
+    pub ignored_credentials: BTreeMap<RouteName, u64>,
     /// Mirrored requests by outcome.
     pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
     /// Requests on routes with `cache`, by [`CacheResult`].
     pub cache_results: BTreeMap<(RouteName, &'static str), u64>,
     pub model_calls: ModelCalls,
+    pub tcp: TcpTally,
     /// The top callers of each API version.
     pub callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
     pub upstream: Latency,
@@ -309,6 +318,26 @@ impl Recorder {
         self.tunnels_closed.fetch_add(1, Ordering::Relaxed);
     }
 
+    fn tcp_closed(&self, exchange: &Exchange) {
+        if !exchange.is_tcp_opened() {
+            self.count_in_trial(exchange);
+        }
+        match exchange.route() {
+            Some(route) => self.tally.lock().tcp.record_close(route, exchange),
+            None => self.connection_failed("no-tcp-route"),
+        }
+    }
+
+    #[inline]
+    fn count_in_trial(&self, exchange: &Exchange) {
+        // A hit says nothing about the upstream that a canary has selected.
+        if let Some(cohort) = &exchange.cohort
+            && exchange.cache != Some(CacheResult::Hit)
+        {
+            self.trial.lock().count(cohort, exchange.status);
+        }
+    }
+
     /// Counts a connection that was closed before its first request.
     pub fn connection_failed(&self, reason: &'static str) {
         *self.tally.lock().connections_failed.entry(reason).or_default() += 1;
@@ -329,6 +358,11 @@ impl Recorder {
     ) {
         let key = (route.clone(), version.clone());
         self.tally.lock().callers.entry(key).or_default().record(tenant, now);
+    }
+
+    /// Counts invalid credentials that were removed from a request.
+    pub fn credentials_ignored(&self, route: &RouteName, count: u64) {
+        *self.tally.lock().ignored_credentials.entry(route.clone()).or_default() += count;
     }
 
     /// Counts a mirrored request that has finished or was skipped. `outcome` is the status class of its
@@ -366,8 +400,10 @@ impl Recorder {
         tally.classes.retain(|(route, ..), _| route.as_ref().is_none_or(&mut keeps));
         tally.branches.retain(|route, _| keeps(route));
         tally.objectives.0.retain(|route, _| keeps(route));
+        tally.ignored_credentials.retain(|route, _| keeps(route));
         tally.mirrors.retain(|route, _| keeps(route));
         tally.cache_results.retain(|(route, _), _| keeps(route));
+        tally.tcp.0.retain(|route, counts| keeps(route) || counts.open > 0);
         tally.callers.retain(|(route, _), _| keeps(route));
         kept
     }
@@ -400,6 +436,9 @@ impl Recorder {
         for (result, count) in &tally.cache_results {
             *sum.cache_results.entry(result.clone()).or_default() += count;
         }
+        for (route, count) in &tally.ignored_credentials {
+            *sum.ignored_credentials.entry(route.clone()).or_default() += count;
+        }
         for (error, count) in &tally.cost_errors {
             *sum.cost_errors.entry(error.clone()).or_default() += count;
         }
@@ -422,6 +461,7 @@ impl Recorder {
 
         sum.objectives.add(&tally.objectives);
         sum.model_calls.add(&tally.model_calls);
+        sum.tcp.add(&tally.tcp);
         sum.upstream.add(&tally.upstream);
         sum.added.add(&tally.added);
         sum.total.add(&tally.total);

@@ -3,6 +3,7 @@
 
 mod actions;
 mod auth_services;
+mod authorization;
 mod cache;
 mod charges;
 mod contracts;
@@ -16,10 +17,12 @@ mod meters;
 mod names;
 mod ordered_routes;
 mod overflow;
+mod passthrough;
 mod quotas;
 mod reservations;
 mod resource_metadata;
 mod routes;
+mod tcp_routes;
 mod templates;
 
 use std::net::IpAddr;
@@ -43,8 +46,10 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     descriptors::check(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    tcp_routes::check(configuration, &names, findings);
     auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
+    authorization::check(configuration, &names, findings);
     templates::check(configuration, findings);
     expressions::check(configuration, &names, findings);
     cache::check(configuration, findings);

@@ -10,7 +10,10 @@ mod callers;
 mod draft;
 mod expressions;
 mod rate_limits;
+mod tcp_routes;
 mod upstream_failures;
+
+use config::protocol::{self, ProtocolVersion};
 
 use self::draft::Draft;
 use super::{Setup, UPGRADE_FROM_MAX};
@@ -27,7 +30,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 20] = [
+const FEATURES: [Feature; 22] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -35,6 +38,7 @@ const FEATURES: [Feature; 20] = [
     Feature { name: "overruns in an outage", one_in: 1, add: rate_limits::add_overruns_in_outage },
     Feature { name: "computed costs", one_in: 3, add: expressions::add_computed_costs },
     Feature { name: "rules and computed keys", one_in: 5, add: expressions::add_rules_and_keys },
+    Feature { name: "classes of quotas", one_in: 5, add: expressions::add_classes },
     Feature { name: "stale responses", one_in: 6, add: upstream_failures::add_stale_responses },
     Feature { name: "hedging", one_in: 6, add: upstream_failures::add_hedging },
     Feature { name: "auth service", one_in: 4, add: callers::add_auth_service },
@@ -42,7 +46,7 @@ const FEATURES: [Feature; 20] = [
     Feature { name: "more tenants", one_in: 3, add: callers::add_tenants },
     // No other feature copies its client, whose pauses must stay empty.
     Feature { name: "pausing tenant", one_in: 4, add: rate_limits::add_pausing_tenant },
-    // No other feature copies its routes, which have no quotas.
+    // Its routes have no quotas, so it may copy that client, and no other feature may copy them.
     Feature { name: "response cache", one_in: 4, add: cache::add_cache },
     Feature { name: "API keys", one_in: 4, add: callers::use_api_keys },
     Feature { name: "load balancer", one_in: 5, add: callers::add_load_balancer },
@@ -50,6 +54,8 @@ const FEATURES: [Feature; 20] = [
     Feature { name: "quorum loss policy", one_in: 6, add: accounts::fail_open },
     Feature { name: "overdrafts", one_in: 3, add: accounts::allow_overdrafts },
     Feature { name: "credit before overage", one_in: 3, add: accounts::spend_credit_before_overage },
+    // The last one, because a later edit would drop its route.
+    Feature { name: "connection limit", one_in: 3, add: tcp_routes::add_connection_limit },
 ];
 
 impl Setup {
@@ -73,7 +79,12 @@ impl Setup {
     /// The keys of the first revision that nodes reject before their upgrade.
     fn keys_that_need_upgrade(&self) -> Vec<&'static str> {
         let protocol = u16::try_from(self.upgrade_from).expect("a protocol version");
-        self.gateway[0].source.keys_newer_than(protocol)
+        let first = &self.gateway[0];
+        let mut keys = first.source.keys_newer_than(protocol);
+        if first.connection_limit().is_some() && !protocol.supports(protocol::Feature::TcpRoutes) {
+            keys.push("tcp_routes");
+        }
+        keys
     }
 }
 

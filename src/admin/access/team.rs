@@ -35,6 +35,10 @@ pub enum Violation {
     )]
     ForeignSection { team: TeamName },
     #[error(
+        "Team {team} cannot change `tcp_routes`, because such a route takes a whole host or port. An owner can."
+    )]
+    TcpRoutes { team: TeamName },
+    #[error(
         "Route \"{route}\" is on a listener of the configuration, so only an owner can add, change, move or \
          remove it."
     )]
@@ -138,6 +142,8 @@ pub enum Violation {
          `route_defaults.{section}`. An owner can allow that with teams.{team}.{section}."
     )]
     HidesDefaultInput { team: TeamName, route: RouteName, section: &'static str, name: String },
+    #[error("Only an owner can leave route \"{route}\" out of the access log.")]
+    LeavesAccessLog { route: RouteName },
     #[error("Team \"{team}\" would have {used} {what}. The limit for one team is {max}.")]
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
@@ -211,6 +217,9 @@ impl Scope {
         {
             return Err(Violation::ForeignRoute { team: self.team(), route: route.name.clone() });
         }
+        if before.foreign.tcp_routes != after.foreign.tcp_routes {
+            return Err(Violation::TcpRoutes { team: self.team() });
+        }
         if before.foreign != after.foreign {
             return Err(Violation::ForeignSection { team: self.team() });
         }
@@ -230,6 +239,7 @@ impl Scope {
             protections::check_unlocked(self, replaced)?;
         }
         protections::check_default_quotas(self, &before, &routes)?;
+        protections::check_access_log(&before, &routes)?;
         default_headers::check(self, &before, &routes)?;
         default_expressions::check(self, &before, &routes)?;
         protections::check_credentials(self, &before, &after)?;

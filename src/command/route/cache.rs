@@ -21,9 +21,8 @@ pub(super) fn describe(route: &Route, received: &Received) -> Vec<String> {
     };
     let mut lines = vec![format!("a response serves {audience}")];
 
-    let keyed = route.cache_key_headers();
     let mut parts: Vec<String> = cache.claims().map(|name| format!("the claim {name}")).collect();
-    parts.extend(keyed.iter().map(|name| format!("the header {name}")));
+    parts.extend(route.cache_key_headers().iter().map(|name| format!("the header {name}")));
     parts.extend(cache.values().map(|name| format!("the value {name}")));
     if !parts.is_empty() {
         lines.push(format!("the key also has {}", parts.join(", ")));
@@ -37,17 +36,19 @@ pub(super) fn describe(route: &Route, received: &Received) -> Vec<String> {
     });
     lines.push("a response with `no-store`, `Vary: *` or `Set-Cookie` is not stored".to_owned());
 
-    let is_removed = route.headers.request.remove.iter().any(|name| name == "authorization");
-    let is_unverified = route.access.credentials().is_none() && route.forward_auth.is_none();
-    if is_unverified
-        && received.headers().contains_key(header::AUTHORIZATION)
-        && !is_removed
-        && !keyed.contains(&"authorization")
-    {
+    if forwards_unverified_authorization(route, received) && cache.headers().all(|it| it != "authorization") {
         lines.push(
             "only a `public` response is stored, because the route does not verify `Authorization`"
                 .to_owned(),
         );
     }
     lines
+}
+
+fn forwards_unverified_authorization(route: &Route, received: &Received) -> bool {
+    let edits = &route.headers.request;
+    let passes_through = received.headers().contains_key(header::AUTHORIZATION)
+        && route.access.credentials().is_none()
+        && edits.remove.iter().all(|name| name != "authorization");
+    route.forward_auth.is_none() && (passes_through || edits.set.contains_key("authorization"))
 }

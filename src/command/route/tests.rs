@@ -16,8 +16,8 @@ fn request(method: &str, host: &str, path: &str) -> Request {
     let source = IpAddr::from([127, 0, 0, 1]);
     Request {
         method: method.to_owned(),
-        host: host.to_owned(),
-        path: path.to_owned(),
+        host: Some(host.to_owned()),
+        path: Some(path.to_owned()),
         headers: vec![],
         query: None,
         claims: vec![],
@@ -131,7 +131,7 @@ fn headers_cookies_query_and_source_are_matched() {
     assert_eq!(explained(&get), (true, expected.to_owned()));
     // and with a query parameter that a route forbids
     let (_, expected) =
-        explained(&Request { path: "/v1/x".to_owned(), query: Some("debug=%zz".to_owned()), ..get });
+        explained(&Request { path: Some("/v1/x".to_owned()), query: Some("debug=%zz".to_owned()), ..get });
     for line in [
         "shop matches, by prefix /\n",
         "  not beta: query.debug: found an undecodable value, expected {present: false}\n",
@@ -237,4 +237,21 @@ fn the_scheme_and_a_routes_limits_are_explained() {
     assert!(denied.contains("403: the client address is in the deny list of the route's"), "{denied}");
     let large = explained(Request { headers: vec!["content-length: 1025".to_owned()], ..by_tls() });
     assert!(large.contains("413: request body larger than 1024 bytes"), "{large}");
+}
+
+#[test]
+fn the_cache_of_the_matching_route_says_what_it_does_not_store() {
+    let text = "
+upstreams: {shop: {endpoints: 'http://shop'}}
+routes: [{name: r, match: {path: /}, upstream: shop, access: public, cache: {key: [all, {header: x-a}]}}]";
+    let document = config::gateway::parse(text).expect("it is valid").value;
+    let explained = |method| {
+        let received = request(method, "a.example", "/").received().expect("a valid request");
+        render(&explain(&document, &received, &BTreeMap::new()))
+    };
+
+    let get = explained("GET");
+    assert!(get.contains("  cache: the key also has the header x-a\n"), "{get}");
+    assert!(get.contains("is not stored, because there is no `keep_for`"), "{get}");
+    assert!(explained("PUT").contains("  cache: bypassed, because only GET and HEAD are cached"));
 }

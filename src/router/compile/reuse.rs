@@ -99,6 +99,7 @@ fn has_same_shared_sections(before: &GatewayConfiguration, after: &GatewayConfig
         listeners: _,
         quorum_loss: _,
         // No reusable route reads these.
+        tcp_routes: _,
         models: _,
         contracts: _,
         descriptors: _,
