@@ -29,7 +29,7 @@ macro_rules! variants {
 variants! {
     Command: [
         Stamped, Bootstrap, Admit, BeginMemberChange, FinishMemberChange, Keyring, Idempotency, SetProtocol,
-        Confirm, Audit, Contract, AdmitNonVoter, RemoveNonVoters, Certificates, EndpointSets,
+        Confirm, Audit, Contract, AdmitNonVoter, RemoveNonVoters, Certificates, EndpointSets, PurgeCache,
     ],
     KeyringChange: [
         Create, Rotate, Delete, Used, Revoke, Restore, RotateCookieKey, Operator, CreateWith, Update,

@@ -6,6 +6,7 @@ use config::ids::{EndpointSetName, RouteName};
 use state::PROTOCOL_MAX;
 use state::audit::AuditEntry;
 use state::blob::Blob;
+use state::cache_purges::CachePurge;
 use state::certificates::{AcmeClient, AcmeHost, CertificateChange, StoredCertificate};
 use state::command::Command;
 use state::contracts::ContractChunk;
@@ -42,6 +43,7 @@ pub fn change_all(bench: &mut Bench) {
         ("audit entry", Command::Audit(audit)),
         ("part of a contract", Command::Contract(Arc::new(chunk))),
         ("endpoint set", Command::EndpointSets(endpoints)),
+        ("cache purge", Command::PurgeCache(Arc::new(CachePurge(Vec::new())))),
         ("repeated protocol switch", Command::SetProtocol(PROTOCOL_MAX)),
         (
             "repeated bootstrap",
