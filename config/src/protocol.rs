@@ -206,6 +206,8 @@ features! {
     /// Expressions that read the response or all cookies, templates for `authorization` and auth services,
     /// lists of header values, and rules with a response.
     HeaderRules: 11,
+    /// Purges of the response cache.
+    CachePurges: 11,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

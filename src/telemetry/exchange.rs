@@ -36,6 +36,7 @@ use world::capacity::Owner;
 
 pub use self::interruption::Handover;
 pub use self::tcp::TcpDetails;
+use super::cache::CacheResult;
 use super::model_calls::ModelAttempts;
 use super::operations::Validation;
 use super::settings::{Dropped, Stall};
@@ -137,6 +138,8 @@ pub struct Exchange {
     pub settlement: Option<Box<Settlement>>,
     /// The index of the selected upstream in the route.
     pub upstream_index: Option<usize>,
+    /// `None`: the route has no `cache`, or the request was rejected before the lookup.
+    pub cache: Option<CacheResult>,
     /// `None`: the request was not dispatched to a language model.
     pub model_attempts: Option<Box<ModelAttempts>>,
     pub attempts: Attempts,
@@ -299,6 +302,7 @@ impl Exchange {
             admitted_after: None,
             settlement: None,
             upstream_index: None,
+            cache: None,
             model_attempts: None,
             attempts: Attempts { trace, ..Attempts::default() },
             rejection: None,

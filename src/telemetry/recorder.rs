@@ -15,6 +15,7 @@ use state::ids::Revision;
 use world::UnixMs;
 use world::histogram::FixedHistogram;
 
+use super::cache::CacheResult;
 use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
@@ -64,6 +65,11 @@ impl ExchangeObserver for Recorder {
             settlement.cost_errors(|quota, reason| {
                 *tally.cost_errors.entry((quota.clone(), reason)).or_default() += 1;
             });
+        }
+        if let Some(result) = exchange.cache
+            && let Some(route) = exchange.route()
+        {
+            *tally.cache_results.entry((route.clone(), result.as_str())).or_default() += 1;
         }
         if exchange.has_response() {
             let rejection = exchange.rejection.as_ref().map(Rejection::slug);
@@ -180,6 +186,8 @@ pub struct Tally {
     pub ignored_credentials: BTreeMap<RouteName, u64>,
     /// Mirrored requests by outcome.
     pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
+    /// Requests on routes with `cache`, by [`CacheResult`].
+    pub cache_results: BTreeMap<(RouteName, &'static str), u64>,
     pub model_calls: ModelCalls,
     pub tcp: TcpTally,
     /// The top callers of each API version.
@@ -322,7 +330,10 @@ impl Recorder {
 
     #[inline]
     fn count_in_trial(&self, exchange: &Exchange) {
-        if let Some(cohort) = &exchange.cohort {
+        // A hit says nothing about the upstream that a canary has selected.
+        if let Some(cohort) = &exchange.cohort
+            && exchange.cache != Some(CacheResult::Hit)
+        {
             self.trial.lock().count(cohort, exchange.status);
         }
     }
@@ -391,6 +402,7 @@ impl Recorder {
         tally.objectives.0.retain(|route, _| keeps(route));
         tally.ignored_credentials.retain(|route, _| keeps(route));
         tally.mirrors.retain(|route, _| keeps(route));
+        tally.cache_results.retain(|(route, _), _| keeps(route));
         tally.tcp.0.retain(|route, counts| keeps(route) || counts.open > 0);
         tally.callers.retain(|(route, _), _| keeps(route));
         kept
@@ -420,6 +432,9 @@ impl Recorder {
         }
         for (class, count) in &tally.classes {
             *sum.classes.entry(class.clone()).or_default() += count;
+        }
+        for (result, count) in &tally.cache_results {
+            *sum.cache_results.entry(result.clone()).or_default() += count;
         }
         for (route, count) in &tally.ignored_credentials {
             *sum.ignored_credentials.entry(route.clone()).or_default() += count;

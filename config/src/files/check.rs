@@ -4,6 +4,7 @@
 mod actions;
 mod auth_services;
 mod authorization;
+mod cache;
 mod charges;
 mod contracts;
 mod costs;
@@ -51,6 +52,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     authorization::check(configuration, &names, findings);
     templates::check(configuration, findings);
     expressions::check(configuration, &names, findings);
+    cache::check(configuration, findings);
     contracts::check(configuration, findings);
     meters::check(configuration, &names, findings);
     fallbacks::check(configuration, &names, findings);

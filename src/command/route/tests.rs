@@ -238,3 +238,20 @@ fn the_scheme_and_a_routes_limits_are_explained() {
     let large = explained(Request { headers: vec!["content-length: 1025".to_owned()], ..by_tls() });
     assert!(large.contains("413: request body larger than 1024 bytes"), "{large}");
 }
+
+#[test]
+fn the_cache_of_the_matching_route_says_what_it_does_not_store() {
+    let text = "
+upstreams: {shop: {endpoints: 'http://shop'}}
+routes: [{name: r, match: {path: /}, upstream: shop, access: public, cache: {key: [all, {header: x-a}]}}]";
+    let document = config::gateway::parse(text).expect("it is valid").value;
+    let explained = |method| {
+        let received = request(method, "a.example", "/").received().expect("a valid request");
+        render(&explain(&document, &received, &BTreeMap::new()))
+    };
+
+    let get = explained("GET");
+    assert!(get.contains("  cache: the key also has the header x-a\n"), "{get}");
+    assert!(get.contains("is not stored, because there is no `keep_for`"), "{get}");
+    assert!(explained("PUT").contains("  cache: bypassed, because only GET and HEAD are cached"));
+}

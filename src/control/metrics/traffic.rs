@@ -52,6 +52,11 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
         versions.add(&[route.as_str(), version.as_str()], callers.total());
     }
 
+    let cached = scrape.family(&catalog::CACHE_REQUESTS);
+    for ((route, result), count) in &tally.cache_results {
+        cached.add(&[route.as_str(), result], *count);
+    }
+
     let ignored = scrape.family(&catalog::IGNORED_CREDENTIALS);
     for (route, count) in &tally.ignored_credentials {
         ignored.add(&[route.as_str()], *count);

@@ -17,7 +17,7 @@ use super::settle::settle;
 use super::{Dispatched, Gateway};
 use crate::response::problem::ErrorFormat;
 use crate::response::{self, ResponseBody, problem, rate_limit};
-use crate::upstream::stale_cache;
+use crate::upstream::cache;
 
 /// What the response needs to know about its request, besides the exchange.
 pub(super) struct ResponseContext {
@@ -37,6 +37,7 @@ pub(super) fn respond(
     let id = exchange.arrival.id;
     let (mut response, mut rejection) = match outcome {
         Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
+        Ok(Dispatched::Cached(cached)) => (response::cached(id, *cached), None),
         Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, *recorded), None),
         Ok(Dispatched::Metered(response)) => (*response, None),
         Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, *direct), None),
@@ -112,7 +113,7 @@ fn reject(
 
 /// Whether the client gets an upstream's or the route's response, and not an error of the gateway.
 fn is_regular_response(rejection: Option<&Rejection>) -> bool {
-    rejection.is_none_or(stale_cache::is_served_stale)
+    rejection.is_none_or(cache::is_served_stale)
 }
 
 /// Adds the route's values that read the response to the variables of `exchange`.

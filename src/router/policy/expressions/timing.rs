@@ -49,6 +49,7 @@ fn is_used_without_response(document: &GatewayConfiguration, route: &Route, name
         .flat_map(HeaderTemplate::names)
         .chain(route.rewrite_template().into_iter().flat_map(TargetTemplate::names))
         .chain(route.forward_auth_values())
+        .chain(route.cache.iter().flat_map(|cache| cache.values()))
         .chain(route.charges.iter().flat_map(|charge| document.values_of(charge)));
     used.any(|other| other == name)
 }

@@ -140,3 +140,9 @@ fn a_choice_is_charged_in_the_latest_phase_and_an_anonymous_caller_cannot_choose
     assert!(rule.pre_auth_charges.is_empty());
     assert_eq!(paid(rule.anonymous.as_ref().expect("optional"), &["a"]), Ok(vec!["rate".to_owned()]));
 }
+
+#[test]
+fn a_cache_key_cannot_read_the_response() {
+    let found = messages(&["values: {v: response.status}", "cache: {key: [all, {value: v}]}"]);
+    assert!(found.contains("it is also needed without one"), "{found}");
+}
