@@ -26,7 +26,10 @@ const CACHE = [
   ["Cache misses", (it) => count(it.cache_misses), "number"],
 ];
 
-/** The cache has columns only if one of the routes has used it. @param {Route[]} routes */
+/**
+ * The cache has columns only if one of the routes has used it.
+ * @param {Route[]} routes
+ */
 const trafficOf = (routes) => (routes.some((it) => it.cache_hits || it.cache_misses) ? [...TRAFFIC, ...CACHE] : TRAFFIC);
 
 /** A long list of hosts is cut after this many. The route's page has all. */
