@@ -34,6 +34,8 @@ pub struct RouteEdits {
     /// For responses that reject a request.
     pub rejection: HeaderEdits,
     cookies: Option<RewriteCookies>,
+    /// Whether the upstream may know its public prefix, and write it into a cookie's path itself.
+    may_know_prefix: bool,
     /// Whether each request needs its [`Variables`].
     pub needs_variables: bool,
 }
@@ -54,6 +56,7 @@ impl RouteEdits {
             })?,
             rejection: HeaderEdits::setting(&edits.always)?,
             cookies: route.rewrite_cookies.as_deref().cloned(),
+            may_know_prefix: route.restore_prefix,
             needs_variables: route.keep_request_id
                 || route.headers.templates().next().is_some()
                 || route.rewrite_cookies.as_ref().is_some_and(|rules| rules.secure),
@@ -69,7 +72,7 @@ impl RouteEdits {
         is_own_cookie: impl Fn(&HeaderValue) -> bool,
     ) {
         if let Some(rules) = &self.cookies {
-            set_cookie::rewrite(rules, headers, is_own_cookie);
+            set_cookie::rewrite(rules, headers, |cookie| self.may_know_prefix || is_own_cookie(cookie));
             if rules.secure && variables.is_some_and(|variables| variables.is_https) {
                 set_cookie::add_secure(headers);
             }

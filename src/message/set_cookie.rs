@@ -4,11 +4,11 @@
 use config::headers::RewriteCookies;
 use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
 
-/// `is_own` recognizes the gateway's own cookies, whose configured path may be public already.
+/// `may_be_public` recognizes the cookies whose path may be public already, such as the gateway's own.
 pub(super) fn rewrite(
     rules: &RewriteCookies,
     headers: &mut HeaderMap,
-    is_own: impl Fn(&HeaderValue) -> bool,
+    may_be_public: impl Fn(&HeaderValue) -> bool,
 ) {
     let Entry::Occupied(mut cookies) = headers.entry(SET_COOKIE) else { return };
     for cookie in cookies.iter_mut() {
@@ -17,7 +17,7 @@ pub(super) fn rewrite(
             continue;
         }
 
-        let may_be_public = is_own(cookie);
+        let may_be_public = may_be_public(cookie);
         let mut parts = cookie.as_bytes().split(|byte| *byte == b';');
         let mut rewritten = parts.next().unwrap_or_default().to_vec();
         for attribute in parts {

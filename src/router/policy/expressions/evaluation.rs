@@ -202,7 +202,9 @@ impl<'a> Evaluation<'a> {
         }
 
         for value in &expressions.key {
-            let mut part = self.key_part(value, values)?;
+            let results = self.value(value, values)?;
+            value.check_length(results)?;
+            let mut part = key_part(results);
             if let Some(text) = &mut part
                 && reads_address(value.program.reads())
                 && let Some(address) = self.attributes.address()
@@ -236,20 +238,25 @@ impl<'a> Evaluation<'a> {
 
         let mut quota = None;
         if self.meets_condition(expressions)? {
-            quota = choice.quota_of(self.key_part(&choice.value, values)?.as_deref())?;
+            quota = choice.quota_of(self.class(&choice.value, values)?.as_deref())?;
         }
         self.chosen = Some((choice, quota));
         Ok(quota)
     }
 
-    fn key_part(
+    /// The class in the reading that matches. Unlike in a key, a repeated header does not make it missing,
+    /// because a bot could then reach the `default` by sending its `User-Agent` twice.
+    fn class(
         &mut self,
         value: &'a NamedProgram,
         values: &mut ComputedValues,
     ) -> Result<Option<String>, Rejection> {
         let results = self.value(value, values)?;
-        value.check_length(results)?;
-        Ok(key_part(results))
+        let class = match results.others.first() {
+            Some(other) => other.as_ref().map_err(|error| value.rejection(error.clone()))?,
+            None => &results.as_sent,
+        };
+        Ok(class.as_ref().map(Scalar::to_string))
     }
 
     /// # Errors

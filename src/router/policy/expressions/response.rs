@@ -154,7 +154,12 @@ impl Inputs for ResponseInputs<'_> {
         Some(self.status.as_u16())
     }
 
+    /// A value that is not UTF-8 is read as Latin-1, in which some servers write file names.
     fn response_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        joined(self.headers, name)
+        let value = joined(self.headers, name)?;
+        if str::from_utf8(&value).is_ok() {
+            return Some(value);
+        }
+        Some(String::from_iter(value.iter().copied().map(char::from)).into_bytes().into())
     }
 }

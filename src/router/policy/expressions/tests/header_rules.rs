@@ -86,6 +86,8 @@ fn a_response_value_reads_the_response_and_what_it_names_of_the_request() {
     assert_eq!(values(&headers), Err(StatusCode::BAD_GATEWAY));
     headers.insert("a", HeaderValue::from_static("A"));
     assert_eq!(values(&headers), Ok(vec![("v".to_owned(), "200AacmeQCHann".to_owned())]));
+    headers.insert("a", HeaderValue::from_bytes(b"\xe9").expect("Latin-1 is allowed"));
+    assert_eq!(values(&headers), Ok(vec![("v".to_owned(), "200éacmeQCHann".to_owned())]));
 }
 
 #[test]
@@ -129,6 +131,17 @@ fn a_request_pays_only_the_quota_of_its_class() {
     assert_eq!(paid(&exempt, &["c"]), Ok(Vec::new()));
     let shadow = rule(&[BY_CLASS, "quotas: [{by: {value: class}, quotas: {a: shadow}}]"]);
     assert_eq!(paid(&shadow, &["c"]), Ok(Vec::new()));
+}
+
+#[test]
+fn repeating_a_header_does_not_escape_a_class() {
+    let quotas = "quotas: [{by: {value: class}, quotas: {bot: by-header}, default: rate}]";
+    for test in ["request.headers['x-class'] == 'bot'", "request.headers['x-class'].contains('bot')"] {
+        let rule = rule(&[&format!("values: {{class: \"{test} ? 'bot' : 'human'\"}}"), quotas]);
+        for sent in [["bot", "bot"], ["bot", "other"], ["other", "bot"]] {
+            assert_eq!(paid(&rule, &sent), Ok(vec!["by-header".to_owned()]), "{test} with {sent:?}");
+        }
+    }
 }
 
 #[test]
