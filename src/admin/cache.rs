@@ -18,7 +18,7 @@ use super::{AdminState, stale_nodes};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum InvalidPurge {
-    #[error("The active configuration has no route \"{0}\".")]
+    #[error("The active configuration has no HTTP route \"{0}\".")]
     UnknownRoute(RouteName),
     #[error("Route \"{0}\" stores no responses, because it has neither `cache` nor `stale_if_error`.")]
     NoCache(RouteName),

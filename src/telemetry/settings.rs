@@ -55,6 +55,7 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
         Some(rejection) => context.rejected(rejection),
         None => context.aborted(),
     };
+    effects.extend(context.cache_hit());
     effects.extend(context.untranslated_grpc_web());
     effects.extend(context.dropped());
 

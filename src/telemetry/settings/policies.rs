@@ -15,6 +15,7 @@ use quota::Violation;
 use quota::accounts::RejectionReason;
 
 use super::{Context, Setting, list};
+use crate::cache::CacheResult;
 
 const LIMIT_REACHED: &str =
     "The caller has reached this limit. The value includes any override by its plan, tenant or API key.";
@@ -24,6 +25,14 @@ impl Context<'_> {
     pub(super) fn policy(&self, key: &str, effect: &str) -> Option<SettingEffect> {
         let route = self.route?;
         Some(Setting::of_route(route, key, route_setting(route, key)?).cause(effect))
+    }
+
+    pub(super) fn cache_hit(&self) -> Option<SettingEffect> {
+        if self.exchange.cache != Some(CacheResult::Hit) {
+            return None;
+        }
+        let cause = self.policy("cache", "The response came from the cache, so no upstream was called.")?;
+        Some(cause.with_remedy("To remove the response, run `quorumgate cache purge`."))
     }
 
     pub(super) fn access(&self) -> Option<SettingEffect> {
@@ -67,6 +76,9 @@ impl Context<'_> {
             None => "It is false for this request.".to_owned(),
         };
         let cause = Setting::of_route(self.route?, &key, "(an expression)").cause(effect);
+        if matches!(rejection, ExpressionRejection::ResponseValue { .. }) {
+            return Some(cause.with_remedy("Give a header that may be missing a default, with `orValue`."));
+        }
         Some(cause.with_remedy("Try the expression on a sample request with `quorumgate route explain`."))
     }
 

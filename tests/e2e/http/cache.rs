@@ -84,7 +84,7 @@ fn a_purge_removes_what_it_selects_from_every_node() {
         }
     }
 
-    assert_fails(&cluster.run(&["cache", "purge", "--route", "catalogue"]), "has no route");
+    assert_fails(&cluster.run(&["cache", "purge", "--route", "catalogue"]), "has no HTTP route");
     assert_fails(&cluster.run(&["cache", "purge", "--route", "edit"]), "stores no responses");
 }
 

@@ -65,7 +65,7 @@ pub(super) const RESOURCES: &[Resource] = &[
         title: "Routes",
         purpose: "These operations report the traffic of routes and API versions, and purge stored \
                   responses. See [routing](../../guides/routing.md).",
-        segments: &["routes", "versions", "idempotency"],
+        segments: &["routes", "versions", "idempotency", "cache"],
     },
     Resource {
         name: "upstreams",

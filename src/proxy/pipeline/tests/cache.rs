@@ -103,6 +103,23 @@ async fn a_credential_that_only_the_upstream_verifies_shares_only_a_public_respo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_credential_in_a_custom_header_is_not_shared_unless_the_route_sets_it() {
+    let with_service = format!("{OPEN}, forward_auth: {{upstream: gate, path: /, cache_by: x-session}}");
+    let with_constant = format!("{OPEN}, headers: {{request: {{set: {{private-token: own}}}}}}");
+    for (keys, name, expected) in [
+        (OPEN, "private-token", [PER_CALLER, PER_CALLER]),
+        (OPEN, "remote-user", [PER_CALLER, PER_CALLER]),
+        (&with_service, "x-session", [PER_CALLER, PER_CALLER]),
+        (&with_constant, "private-token", [STORED, HIT]),
+    ] {
+        let mut client = connect(keys, always!(200)).await;
+        let statuses =
+            get_all(&mut client, &[&format!("{name}: ann\r\n"), &format!("{name}: bob\r\n")]).await;
+        assert_eq!(statuses, expected, "{name} with {keys}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_private_response_is_stored_only_for_one_verified_caller() {
     let keys = "access: {issuers: [dev], optional: true}, cache: {key: all}";
     let mut client = connect(keys, always!(200 "cache-control: private, max-age=60")).await;

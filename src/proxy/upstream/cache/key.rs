@@ -5,6 +5,7 @@
 //! response that depends on a credential which the gateway does not know.
 
 use auth::caller_id::hash;
+use config::access::ForwardAuth;
 use config::cache::{CacheKeyPart, Sharing};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use message::forwarded;
@@ -16,9 +17,6 @@ use super::store::{Digest, Key};
 use super::variant;
 use crate::upstream::Outgoing;
 use crate::upstream::cache_control::Visibility;
-
-/// With one of these, a response is shared only if it is `public` (RFC 9111 section 3.5).
-const CREDENTIALS: [&str; 3] = ["authorization", "cookie", "x-api-key"];
 
 /// Headers that change the method or the URL in common frameworks, or that name the caller. Upstreams do not
 /// list them in `Vary`.
@@ -70,7 +68,9 @@ impl RequestKey {
                 Some(Slot {
                     resource: if is_common { audience.common_resource() } else { audience.own_resource() },
                     audience: hash(&[&request, b"shared", callers.as_bytes()]),
-                    needs_public: CREDENTIALS.into_iter().any(is_unkeyed),
+                    needs_public: headers
+                        .keys()
+                        .any(|it| is_credential(audience, it) && is_unkeyed(it.as_str())),
                     is_common,
                 })
             }
@@ -118,6 +118,22 @@ impl RequestKey {
             _ => Ok(self.own(audience, request)),
         }
     }
+}
+
+/// Whether the upstream may identify the caller by this header. A response to such a request is shared only if
+/// it is `public` (RFC 9111 section 3.5).
+fn is_credential(audience: &Audience, name: &HeaderName) -> bool {
+    let name = name.as_str();
+    if matches!(name, "authorization" | "cookie" | "x-api-key") {
+        return true;
+    }
+    // The route's own value is a constant, or is in the key.
+    if audience.rule.route.headers.request.set.contains_key(name) {
+        return false;
+    }
+
+    let mut identifying = audience.rule.auth_services().flat_map(|service| &service.settings.cache_by);
+    ForwardAuth::is_credential_header(name) || name == "remote-user" || identifying.any(|it| it == name)
 }
 
 /// The tenant whose callers share a response, or an empty string for all callers. `None`: this caller is kept
