@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use api::cache::CachePurged;
 use api::cluster::{FinishedOperation, OperationStarted, RaftRole, Status};
 use api::monitoring::{Events, FailedRequests, Overview, Upstreams, Versions};
 use clap::CommandFactory;
@@ -53,6 +54,7 @@ fn response_body(request_line: &str) -> String {
             "id": "0", "ended_ms": 1, "method": "GET", "address": "127.0.0.1", "attempts": 1, "status": 200,
             "limits": [], "head_us": 1,
         }),
+        "POST /v1/cache/purge" => json!(CachePurged::default()),
         "POST /v1/cluster/init" => json!({"node": "n"}),
         "POST /v1/cluster/leave" | "POST /v1/cluster/replace" => json!(OperationStarted {
             id: Some(1),
@@ -147,6 +149,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["audit", "--admin", &node],
         &["cookie-key", "rotate", "--admin", &node],
         &["idempotency", "purge", "--all", "--admin", &node],
+        &["cache", "purge", "--route", "a", "--admin", &node],
         &["completions", "bash"],
         &["versions", "--admin", &node],
         &["upstreams", "--admin", &node],
