@@ -883,7 +883,7 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, headers: {request: {set: {authorization: a}}}",
-        "it can be removed",
+        "only from a `template`",
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, headers: {request: {set: {a: \"b\\r\\nc\"}}}",

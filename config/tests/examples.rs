@@ -266,8 +266,9 @@ fn every_key_has_an_example() {
     // User-chosen names appear between keys. The keys of a shared value type start with the type's name.
     let is_shown = |key: &KeyReference| {
         let steps = key.path.split('.').map(|step| step.trim_end_matches("[]"));
-        let steps: Vec<&str> =
-            steps.filter(|step| !["NAME", "limit", "condition", "header-value"].contains(step)).collect();
+        let steps: Vec<&str> = steps
+            .filter(|step| !["NAME", "limit", "condition", "header-value", "rule"].contains(step))
+            .collect();
         found.iter().any(|path| {
             let mut rest = path.iter();
             path.last().map(String::as_str) == steps.last().copied()
