@@ -57,7 +57,7 @@ pub const ACCOUNTS: PanicPoint = job("accounts", Trigger::Traffic);
 pub const QUOTAS: PanicPoint = point("quotas", PanicEffect::Restart("quota-manager"), Trigger::Traffic);
 
 /// Every point that a simulated node has.
-pub const ALL: [PanicPoint; 40] = [
+pub const ALL: [PanicPoint; 42] = [
     point("connection", PanicEffect::Close, Trigger::Trial),
     point("stream", PanicEffect::Close, Trigger::Traffic),
     point("peer", PanicEffect::Close, Trigger::Traffic),
@@ -81,6 +81,8 @@ pub const ALL: [PanicPoint; 40] = [
     point("admin-api", PanicEffect::Exit, Trigger::Traffic),
     ACCOUNTS,
     job("usage-journal", Trigger::Start),
+    job("cache", Trigger::Trial),
+    job("cache-purges", Trigger::Start),
     job("listener-manager", Trigger::Trial),
     job("config-rollback", Trigger::Trial),
     job("acme", Trigger::Traffic),

@@ -34,6 +34,7 @@ pub fn add_cache(draft: &mut Draft, random: &mut Random) -> Option<()> {
     let reader = ClientPlan {
         inputs: vec![items],
         rate: every(90),
+        replay: None,
         responses: ResponsePlan { time_ms: (0, 400), headers_percent: None, failures: Vec::new() },
         ..reader(READS, client)
     };
