@@ -61,3 +61,9 @@ routes:
 
     assert!(errors.contains("`cache` together with a late cost"), "{errors}");
 }
+
+#[test]
+fn on_disconnect_has_an_effect_on_a_cached_upstream() {
+    assert_eq!(report("access: public, cache: {}, on_disconnect: cancel"), "");
+    assert!(report("access: public, on_disconnect: cancel").contains("has no effect"));
+}

@@ -4,7 +4,7 @@ use config::route::Route;
 use http::Method;
 use http::header::{self, HeaderMap, HeaderName};
 
-use super::{grpc, header_values};
+use super::{grpc, head, header_values};
 
 /// The largest body of a POST or QUERY whose response is cached.
 pub const REQUEST_BODY_BYTES_MAX: u64 = 64 << 10;
@@ -68,6 +68,11 @@ impl Bypass {
             Self::NoViewLease => "the node may have missed a purge",
         }
     }
+}
+
+/// Whether a request with this method may change what the upstream serves.
+pub fn is_write(method: &Method) -> bool {
+    !head::is_safe(method) && !matches!(method.as_str(), "QUERY" | "TRACE")
 }
 
 /// Whether the request only reads, and says in its body what it reads.

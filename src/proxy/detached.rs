@@ -1,4 +1,4 @@
-//! Upstream requests that continue after their client has disconnected, so that their cost becomes known,
+//! Upstream requests that continue after their client has disconnected, for their cost or for the cache,
 //! and exchanges that wait to learn whether their endpoint hangs.
 
 use std::time::Duration;

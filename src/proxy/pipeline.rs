@@ -164,8 +164,8 @@ pub async fn handle(
 
     let outcome = match admission {
         Ok(Continue(admitted)) => {
-            // Such a request must outlive its client for a late cost, or stop when its concurrency slot
-            // expires.
+            // Such a request must outlive its client for a late cost or a purge, or stop when its
+            // concurrency slot expires.
             if let Some(supervision) = Supervision::of(&admitted, &exchange) {
                 return supervision.run(gateway, admitted, exchange, context, interim).await;
             }

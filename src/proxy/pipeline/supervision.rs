@@ -2,17 +2,19 @@
 //!
 //! A request with a late cost continues after a disconnect or its client's `grpc-timeout`, until the cost is
 //! known. A request with a concurrency slot is cancelled when the node loses the slot. The response body takes
-//! over both duties once the head has arrived.
+//! over both duties once the head has arrived. A write to a cached upstream continues until that head, which
+//! names the responses to purge.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use config::cost::OnDisconnect;
 use futures_util::future::OptionFuture;
 use http::Response;
-use message::grpc;
 use message::interim::Interim;
 use message::rejection::Rejection;
+use message::{cache_bypass, grpc};
 use quota::QuotaStatuses;
 use telemetry::exchange::Exchange;
 use tokio::time::sleep_until;
@@ -36,12 +38,16 @@ pub(super) struct Supervision {
 impl Supervision {
     /// `None`: the request needs no supervision.
     pub(super) fn of(admitted: &Admitted, exchange: &Exchange) -> Option<Self> {
-        let settlement = exchange.settlement.as_deref()?;
+        let may_purge = admitted.rule().has_cached_upstream && waits_for_purge(admitted, exchange);
+        let Some(settlement) = exchange.settlement.as_deref() else {
+            return may_purge.then_some(Self { outlives_client: true, slot_expiry: None });
+        };
 
         // An idempotent request is never cancelled, so its slot stays taken, and only its outcome shows
         // whether it was a replay.
         let is_idempotent = matches!(IdempotentRequest::of(admitted), Ok(Some(_)));
-        let outlives_client = is_idempotent || waits_for_cost(&admitted.rule().route, settlement);
+        let outlives_client =
+            is_idempotent || may_purge || waits_for_cost(&admitted.rule().route, settlement);
 
         let slot_expiry = settlement.slot_expiry();
         if !outlives_client && slot_expiry.is_none() {
@@ -79,6 +85,16 @@ impl Supervision {
 
         SupervisedRequest { request: Some(request), owner, client, expiry, detached: &gateway.detached }
     }
+}
+
+/// Whether a request to a cached upstream is a write, whose response the gateway needs even without its client.
+/// Otherwise any caller could leave old responses in the cache by disconnecting.
+#[inline(never)]
+fn waits_for_purge(admitted: &Admitted, exchange: &Exchange) -> bool {
+    let route = &admitted.rule().route;
+    let method = admitted.received().method();
+    let is_write = cache_bypass::is_write(method) && !cache_bypass::is_query(route, method);
+    is_write && !exchange.is_grpc && route.on_disconnect == OnDisconnect::Finish
 }
 
 /// Completes with a 504 when the `grpc-timeout` of a call expires. `None`: the request has no such timeout.

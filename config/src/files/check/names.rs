@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::action::Action;
 use crate::configuration::PartialConfiguration;
 use crate::identity::Login;
+use crate::ids::UpstreamName;
 use crate::quota::Quota;
 use crate::route::Route;
 use crate::section::Partial;
@@ -13,6 +15,8 @@ pub(super) struct Names<'a> {
     pub upstreams: BTreeSet<&'a str>,
     /// Those with `protocol: tcp`.
     pub tcp_upstreams: BTreeSet<&'a str>,
+    /// Those of the routes with `cache`.
+    pub cached_upstreams: BTreeSet<&'a str>,
     pub issuers: BTreeSet<&'a str>,
     /// The issuers that have `login`.
     pub logins: BTreeMap<&'a str, &'a Login>,
@@ -32,6 +36,13 @@ impl<'a> Names<'a> {
                 .iter()
                 .filter(|it| it.protocol == Some(Protocol::Tcp))
                 .filter_map(|it| Some(it.name.as_ref()?.as_str()))
+                .collect(),
+            cached_upstreams: configuration
+                .routes
+                .iter()
+                .filter(|route| matches!(route.cache, Some(Some(_))))
+                .flat_map(|route| route.action.iter().flat_map(Action::upstreams))
+                .map(UpstreamName::as_str)
                 .collect(),
             issuers: issuers.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             logins: issuers

@@ -234,6 +234,23 @@ async fn a_fill_that_a_write_has_overtaken_is_not_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_whose_client_disconnects_still_drops_its_url() {
+    let script: Script = |_, _| UpstreamAction::RespondAfter(2 * SECOND, response!(200));
+    for (keys, expected) in [("on_disconnect: finish", STORED), ("on_disconnect: cancel", HIT)] {
+        let mut reader = connect(&format!("{OPEN}, {keys}"), script).await;
+        assert_eq!(get_all(&mut reader, &[""]).await, [STORED]);
+
+        let mut writer = reader.another().await;
+        writer.send(&get("").replace("GET", "DELETE")).await;
+        sleep(SECOND).await;
+        drop(writer);
+        sleep(2 * SECOND).await;
+
+        assert_eq!(get_all(&mut reader, &[""]).await, [expected], "{keys}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_succeeds_after_one_second_if_its_purge_is_not_confirmed() {
     let mut client = connect(OPEN, always!(200 "cache-group-invalidation: \"a\"")).await;
     let began = tokio::time::Instant::now();

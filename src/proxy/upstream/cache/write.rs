@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
+use message::cache_bypass;
 use message::rejection::Rejection;
-use message::{cache_bypass, head};
 use router::freshness::{Age, Freshness};
 use tokio::time::timeout;
 use world::capacity::Owner;
@@ -39,7 +39,7 @@ impl ResponseCache {
         view: &Freshness,
     ) -> Result<Option<Write<'a>>, Rejection> {
         let method = outgoing.request.method();
-        if head::is_safe(method) || matches!(method.as_str(), "QUERY" | "TRACE") {
+        if !cache_bypass::is_write(method) {
             return Ok(None);
         }
 
