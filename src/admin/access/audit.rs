@@ -63,6 +63,8 @@ enum Field {
     Force,
     Client,
     Route,
+    Path,
+    Group,
     All,
     Origin,
     Claims,

@@ -84,6 +84,9 @@ fn a_purge_removes_what_it_selects_from_every_node() {
         }
     }
 
+    for entry in ["route=catalog group=product-7", "route=catalog path=/catalog/8"] {
+        cluster.wait(0, "/v1/audit", entry, |response| response.body.contains(entry));
+    }
     assert_fails(&cluster.run(&["cache", "purge", "--route", "catalogue"]), "has no HTTP route");
     assert_fails(&cluster.run(&["cache", "purge", "--route", "edit"]), "stores no responses");
 }
