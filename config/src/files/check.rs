@@ -17,7 +17,7 @@ mod meters;
 mod names;
 mod ordered_routes;
 mod overflow;
-mod passthrough;
+pub(crate) mod passthrough;
 mod quotas;
 mod reservations;
 mod resource_metadata;

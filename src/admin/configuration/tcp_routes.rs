@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use config::gateway::GatewayConfiguration;
+use config::gateway::{GatewayConfiguration, newly_passed_through};
 use config::node::{ClientCertificate, NodeFile};
 use config::tcp_route::TcpRoute;
 
@@ -47,6 +47,13 @@ pub fn warnings(
         Some(format!("TCP route \"{}\" names the listener \"{listener}\", which {caveat}.", route.name))
     });
 
+    let unprotected = newly_passed_through(before, after).into_iter().map(|(host, route)| {
+        format!(
+            "Connections for {host} now skip the checks of the HTTP route \"{route}\", which served that host. \
+             The upstream of its TCP route must authenticate clients itself."
+        )
+    });
+
     let new: BTreeMap<_, _> = after.tcp_routes.iter().map(|route| (&route.name, route)).collect();
     let drained = before.tcp_routes.iter().filter_map(|old| {
         let is_renamed = |new: &&TcpRoute| new.matches == old.matches && new.action == old.action;
@@ -64,7 +71,8 @@ pub fn warnings(
         ))
     });
 
-    misplaced.take(WARNINGS_MAX).chain(drained.take(WARNINGS_MAX)).collect()
+    let warnings = unprotected.take(WARNINGS_MAX).chain(misplaced.take(WARNINGS_MAX));
+    warnings.chain(drained.take(WARNINGS_MAX)).collect()
 }
 
 const EXCLUDED: &str = " whose clients the new IP lists exclude";
@@ -79,6 +87,32 @@ mod tests {
              tcp_routes: [{{upstream: u, access: public, {route}}}]"
         );
         config::gateway::parse(&text).expect("it is valid").value
+    }
+
+    #[test]
+    fn a_host_that_leaves_a_protected_route_gets_a_warning_once() {
+        let after = configuration("name: a, match: {listeners: https, hosts: id.a.test}");
+        let warned = |before: &GatewayConfiguration| {
+            warnings(before, &after, &PassthroughCaveats::default()).concat().contains("id.a.test now skip")
+        };
+        for (matches, access, expected) in [
+            ("path: /", "{api_keys: true}", true),
+            ("path: /, hosts: '*.a.test'", "{api_keys: true}", true),
+            ("path: /, hosts: id.a.test", "{api_keys: true}", true),
+            ("path: /, hosts: b.test", "{api_keys: true}", false),
+            ("path: /, scheme: http", "{api_keys: true}", false),
+            ("path: /", "public", false),
+        ] {
+            let text = format!(
+                "upstreams: {{shop: {{endpoints: 'shop:1'}}}}\n\
+                 routes: [{{name: r, match: {{{matches}}}, upstream: shop, access: {access}}}]"
+            );
+            let mut before = config::gateway::parse(&text).expect("it is valid").value;
+            assert_eq!(warned(&before), expected, "{text}");
+
+            before.tcp_routes = after.tcp_routes.clone();
+            assert!(!warned(&before), "{text}");
+        }
     }
 
     #[test]

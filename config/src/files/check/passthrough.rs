@@ -1,16 +1,17 @@
 //! Keeps TLS passthrough away from the hosts that the gateway serves itself. A connection that is passed
 //! through skips every HTTP check, so it must never take a host by accident.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::names::Names;
 use crate::action::Scheme;
-use crate::configuration::PartialConfiguration;
+use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::findings::{Findings, ValuePath};
-use crate::ids::ListenerName;
+use crate::ids::{ListenerName, RouteName};
 use crate::listener::Listener;
 use crate::route::{Access, Match, Route};
-use crate::section::Partial;
+use crate::section::{Partial, Section};
 use crate::tcp_route::covering_hosts;
 
 /// The indexes of the TCP routes, by listener and then by host.
@@ -60,6 +61,10 @@ fn serves_tls(matches: &Match, listener: &ListenerName, is_configured: bool) -> 
     let has_listener =
         if matches.listeners.is_empty() { !is_configured } else { matches.listeners.contains(listener) };
     has_listener && matches.scheme != Some(Scheme::Http)
+}
+
+fn serves_any(matches: &Match, hosts: &[Cow<'_, str>]) -> bool {
+    matches.hosts.is_empty() || matches.hosts.iter().any(|host| hosts.iter().any(|it| it == host))
 }
 
 fn is_protected(route: &Partial<Route>) -> bool {
@@ -116,10 +121,9 @@ fn reject_taking(
 fn check_wildcards(routes: &[HttpRoute<'_>], hosts: &BTreeMap<&str, usize>, findings: &mut Findings<'_>) {
     for (wildcard, index) in hosts.iter().filter(|(host, _)| host.starts_with('*')) {
         let wider = Vec::from_iter(covering_hosts(wildcard).filter(|host| host != wildcard));
-        let covers = |matches: &Match| {
-            matches.hosts.is_empty() || matches.hosts.iter().any(|host| wider.iter().any(|it| it == host))
-        };
-        if let Some(route) = routes.iter().find(|route| route.is_protected && covers(route.matches)) {
+        if let Some(route) =
+            routes.iter().find(|route| route.is_protected && serves_any(route.matches, &wider))
+        {
             findings.warning(
                 &ValuePath::section("tcp_routes").index(*index).key("match").key("hosts"),
                 format!("Connections for {wildcard} skip the checks of the HTTP route `{}`.", route.name),
@@ -127,4 +131,39 @@ fn check_wildcards(routes: &[HttpRoute<'_>], hosts: &BTreeMap<&str, usize>, find
             );
         }
     }
+}
+
+/// The hosts that `after` begins to pass through by name, each with a protected HTTP route that served it in
+/// `before`. That is valid, and only the change shows that the host loses its checks.
+pub fn newly_passed_through<'a>(
+    before: &'a GatewayConfiguration,
+    after: &'a GatewayConfiguration,
+) -> Vec<(&'a str, &'a RouteName)> {
+    let known = passed_hosts(before);
+    let mut added = passed_hosts(after);
+    added.retain(|entry @ (_, host)| !host.starts_with('*') && !known.contains(entry));
+    if added.is_empty() {
+        return Vec::new();
+    }
+
+    let protected = Vec::from_iter(before.routes.iter().filter(|route| is_protected(&route.partial())));
+    let served = added.into_iter().filter_map(|(listener, host)| {
+        let is_configured = before.listeners.iter().any(|it| it.name == *listener);
+        let covering = Vec::from_iter(covering_hosts(host));
+        let route = protected.iter().find(|route| {
+            serves_tls(&route.matches, listener, is_configured) && serves_any(&route.matches, &covering)
+        })?;
+        Some((host, &route.name))
+    });
+    served.collect()
+}
+
+fn passed_hosts(configuration: &GatewayConfiguration) -> BTreeSet<(&ListenerName, &str)> {
+    let mut passed = BTreeSet::new();
+    for route in &configuration.tcp_routes {
+        for listener in &route.matches.listeners {
+            passed.extend(route.matches.hosts.iter().map(|host| (listener, host.as_str())));
+        }
+    }
+    passed
 }
