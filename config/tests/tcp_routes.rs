@@ -210,3 +210,17 @@ fn a_limit_that_closes_connections_without_a_leader_gets_a_warning() {
         !warnings(&format!("{exact}quorum_loss: {{serve_for: 1h}}")).contains("closes the TCP connections")
     );
 }
+
+#[test]
+fn a_route_that_forwards_to_its_own_port_gets_a_warning() {
+    let remote = text(&["match: {listeners: postgres}, upstream: db"], &[]);
+    for (endpoint, expected) in [
+        ("127.0.0.1:5432", true),
+        ("localhost:5432", true),
+        ("127.0.0.1:5433", false),
+        ("10.0.0.5:5432", false),
+    ] {
+        let found = warnings(&remote.replace("10.0.0.5:5432", endpoint));
+        assert_eq!(found.contains("forwards to that port"), expected, "{endpoint}");
+    }
+}

@@ -13,6 +13,7 @@ mod literals;
 mod model_routing;
 mod pricing;
 mod quorum_loss;
+mod tcp_routes;
 mod trusted_proxies;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     model_routing::check(configuration, &mut findings);
     budgets::check(configuration, &mut findings);
     pricing::check(configuration, &mut findings);
+    tcp_routes::check(configuration, &mut findings);
     quorum_loss::check(tree, configuration, &mut findings);
     findings.finish()
 }
