@@ -12,6 +12,7 @@
 //! does not compile, get 503.
 
 mod authentication;
+mod charges;
 mod lookalikes;
 mod reuse;
 
@@ -30,7 +31,7 @@ use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
 use config::ids::{ContractName, QuotaName, UpstreamName};
 use config::quota::{KeyPart, Quota};
-use config::route::{Accept, Access, Charge, Route};
+use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
 use gateway_io::unusable::{self, Unusable};
 use http::HeaderValue;
@@ -40,7 +41,6 @@ use message::header_names::Lookalikes;
 use message::identity_headers::IdentityHeaders;
 use openapi::contract::store::ContractSet;
 use quota::QuotaRule;
-use quota::accounts::AccountRule;
 use state::ids::{LimitId, Revision};
 use state::key::limit_id;
 use state::secret::SecretKey;
@@ -49,10 +49,7 @@ use self::reuse::Reusable;
 use super::error::RouteError;
 use super::rule::{Choice, RouteRule};
 use super::{Common, PreRoutingAuth};
-use crate::charging::charges::{ChargePhase, ChargeRule, CostRule};
 use crate::charging::named_quotas::NamedQuotas;
-use crate::charging::phases::is_open_to_strangers;
-use crate::charging::quota_key::QuotaKey;
 use crate::charging::usage::UsageRule;
 use crate::matching::table::Table;
 use crate::matching::tcp_table::TcpTable;
@@ -414,21 +411,6 @@ impl Compiler<'_> {
         Ok(rule)
     }
 
-    /// `variant` with the route's own cost in each rate limit that needs nothing from authentication. Such a
-    /// limit counts requests whatever their operation, in either phase.
-    fn with_flood_limits_of(rule: &RouteRule, variant: &Route) -> Route {
-        let mut variant = variant.clone();
-        for bucket in rule.charges.buckets.iter().chain(&rule.charges.shadow_buckets) {
-            if !validates_first(&rule.route) && !needs_authentication(bucket, rule.expressions.as_deref()) {
-                let charges = variant.charges.iter_mut().zip(&rule.route.charges);
-                for (charge, own) in charges.filter(|(_, own)| own.quota == bucket.quota.name) {
-                    charge.cost = own.cost.clone();
-                }
-            }
-        }
-        variant
-    }
-
     // References were validated at parse time. One can be dangling here only if a node of another version
     // accepted it.
     fn route(&self, route: &Route) -> Result<RouteRule, RouteError> {
@@ -582,76 +564,6 @@ impl Compiler<'_> {
         let from_service = route.access.headers_from_service(&self.source.document.issuers);
         DecisionHeaders::compile(route, from_service, read, |name| edits.removes(name))
     }
-
-    /// The route's quotas before and after authentication.
-    fn charges(
-        &self,
-        route: &Route,
-        headers: &DecisionHeaders,
-        expressions: Option<&RouteExpressions>,
-    ) -> Result<(ChargePhase, ChargePhase), RouteError> {
-        let mut all = ChargePhase::default();
-        let mut early = Vec::new();
-
-        for (index, charge) in route.charges.iter().enumerate() {
-            let quota = self.quotas.get(&charge.quota);
-            let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
-            if route.charges[..index].iter().any(|earlier| earlier.quota == charge.quota) {
-                return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
-            }
-
-            let cost = Arc::new(CostRule::compile(quota, &charge.cost)?);
-            let key = QuotaKey::new(
-                Arc::clone(quota),
-                route.name.clone(),
-                self.source.secret,
-                headers.needs_authentication(quota),
-            );
-
-            // A rate limit has a bucket. Any other quota has an account, which is charged after
-            // authentication.
-            match self.rules.get(&limit_id(quota)) {
-                Some(bucket) => {
-                    let bucket = ChargeRule { quota: Arc::clone(bucket), cost, key };
-                    let is_first = is_open_to_strangers(route, quota)
-                        && !needs_authentication(&bucket, expressions)
-                        && !validates_first(route);
-                    early.extend(is_first.then_some(&charge.quota));
-                    all.add_bucket(quota.mode, bucket);
-                }
-                None => {
-                    let mut account = AccountRule::with_overflow(quota, &self.source.document);
-                    if cost.is_metered() && route.meter.as_ref().is_some_and(|meter| meter.is_llm()) {
-                        account.wait.get_or_insert(Quota::QUEUE_WAIT_MAX);
-                    }
-                    let key = key.with_overflow(&self.source.document);
-                    all.accounts.push(ChargeRule { quota: Arc::new(account), cost, key });
-                }
-            }
-        }
-
-        // The quotas of a choice share the latest phase that any of them needs.
-        let entries = Charge::entries(&route.charges);
-        let early = entries.filter(|entry| entry.iter().all(|charge| early.contains(&&charge.quota)));
-        let early: BTreeSet<&QuotaName> = early.flatten().map(|charge| &charge.quota).collect();
-        let is_early = |quota: &Quota| early.contains(&quota.name);
-        Ok((all.filtered(|quota, _| is_early(quota)), all.filtered(|quota, _| !is_early(quota))))
-    }
-}
-
-/// Whether the key, the cost or the condition of a rate limit is unknown before authentication.
-fn needs_authentication(bucket: &ChargeRule<QuotaRule>, expressions: Option<&RouteExpressions>) -> bool {
-    !bucket.key.is_pre_auth()
-        || bucket.cost.is_late()
-        || expressions.is_some_and(|expressions| expressions.delays(&bucket.quota.name))
-}
-
-/// Without an authentication step to protect, every quota can wait until the request is validated.
-fn validates_first(route: &Route) -> bool {
-    route.contract.is_some()
-        && route.access == Access::Public
-        && route.forward_auth.is_none()
-        && route.require.is_empty()
 }
 
 /// The names of the locations, of the kind that `name_of` selects, from which any route reads a credential.

@@ -14,6 +14,7 @@ use config::upstream::Endpoint;
 use http::HeaderMap;
 
 use super::*;
+use crate::charging::charges::ChargePhase;
 use crate::matching::match_input::MatchInput;
 use crate::testing;
 
