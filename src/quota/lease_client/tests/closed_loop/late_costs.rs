@@ -65,7 +65,7 @@ fn reservations_of_twice_the_cost_can_use_90_percent_of_the_rate() {
 #[ignore = "simulates two hours of streams; .ci/run runs it"]
 fn the_published_utilization_is_current() {
     let manual =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/benchmarks.md"));
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/late-costs.md"));
     let manual = manual.expect("the manual is there");
     let by_ratio = [1, 2, 3, 4, 8]
         .map(|ratio| format!("{} %", utilization(PER_MINUTE, |input, output| ratio * (input + output))));
@@ -85,7 +85,7 @@ fn the_published_utilization_is_current() {
         rows.push(format!("| {bytes_per_token} | {max_output} | {burst_minutes} min | {percent} % |"));
     }
     rows.retain(|row| !manual.lines().any(|line| line == row));
-    assert!(rows.is_empty(), "docs/reference/benchmarks.md lacks these rows: {rows:#?}");
+    assert!(rows.is_empty(), "docs/internals/late-costs.md lacks these rows: {rows:#?}");
 }
 
 /// Refills so slowly that only a refund can pay for a second large stream.
