@@ -14,14 +14,18 @@ pub struct Collection {
     /// `None`: the whole cluster.
     pub namespace: Option<String>,
     /// Whether the controller continues without access to it. Deleting a namespace deletes its Role, which
-    /// must not stall the others.
+    /// must not stall the others. Roles that were written for 0.5.0 do not cover TCPRoutes and TLSRoutes.
     pub is_optional: bool,
 }
 
 impl From<Kind> for Collection {
     fn from(kind: Kind) -> Self {
-        Self { kind, namespace: None, is_optional: false }
+        Self { kind, namespace: None, is_optional: is_optional(kind) }
     }
+}
+
+fn is_optional(kind: Kind) -> bool {
+    matches!(kind, Kind::TcpRoute | Kind::TlsRoute)
 }
 
 impl fmt::Display for Collection {
@@ -64,8 +68,11 @@ impl WatchScope {
         if kind == Kind::Service {
             namespaces.insert(self.own_namespace.clone());
         }
-        let collection =
-            |name| Collection { kind, is_optional: name != self.own_namespace, namespace: Some(name) };
+        let collection = |name| Collection {
+            kind,
+            is_optional: is_optional(kind) || name != self.own_namespace,
+            namespace: Some(name),
+        };
         namespaces.into_iter().map(collection).collect()
     }
 }
@@ -91,6 +98,15 @@ pub fn assumed_classes(name: &str, controller_name: &str, is_default: bool) -> [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_controller_needs_no_right_that_the_roles_of_0_5_0_lack() {
+        for namespaces in [BTreeSet::new(), ["edge".to_owned()].into()] {
+            let scope = WatchScope { namespaces, own_namespace: "edge".to_owned() };
+            let optional = scope.cached().into_iter().filter(|it| it.is_optional).map(|it| it.kind);
+            assert_eq!(BTreeSet::from_iter(optional), [Kind::TcpRoute, Kind::TlsRoute].into());
+        }
+    }
 
     #[test]
     fn outside_the_listed_namespaces_only_the_own_services_are_watched() {
