@@ -133,12 +133,13 @@ fn values_reach_the_upstream(client: &Client) {
     }
 
     for (path, cookies, expected) in [
-        ("/pages", "locale=fr; locale=de", r"x-locale: fr\r\n"),
-        ("/app", "access_token=a; access_token=b", r"authorization: Bearer a\r\n"),
-        ("/blog", "tracking=1; a=1; tracking=2; b=2", r"cookie: a=1; b=2\r\n"),
+        ("/pages", "locale=fr; locale=de", "x-locale: fr"),
+        ("/app", "access_token=a; access_token=b", "authorization: Bearer a"),
+        ("/blog", "tracking=1; a=1; tracking=2; b=2", "cookie: a=1; b=2"),
     ] {
-        let response = client.send("GET", path, &[("cookie", cookies)], "");
-        assert!(response.body.contains(expected), "{response:?}");
+        let received = client.send("GET", path, &[("cookie", cookies)], "").json();
+        let head = received["head"].as_str().expect("the upstream returns the request's head");
+        assert!(head.lines().any(|line| line == expected), "{head}");
     }
     assert_eq!(client.send("GET", "/uploads", &[], "").header("cache-control"), Some("max-age=60"));
 
