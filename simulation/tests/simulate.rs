@@ -74,7 +74,8 @@ fn the_first_configuration_of_every_guide_serves_requests() {
         std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides")).unwrap(),
     );
     assert!(guides.len() >= 39);
-    for guide in guides.into_iter().map(Result::unwrap) {
+    // `simulate` leaves out TCP routes, and that guide has no others.
+    for guide in guides.into_iter().map(Result::unwrap).filter(|guide| guide.file_name() != "tcp-routes.md") {
         let text = std::fs::read_to_string(guide.path()).unwrap();
         let mut blocks = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
         let name = format!("{}.yaml", guide.file_name().display());
