@@ -1,4 +1,5 @@
-# The disks of all nodes hang under 400 requests per second. Only requests of the first second may get 503.
+# The disks of all nodes hang under 400 requests per second. Only requests of the first 1.25 s may get 503.
+# Detection takes 3.5 s from the last probe that succeeds, which can be 250 ms after the hang, and a request waits 2.5 s.
 for: 16s
 calm: 3s
 nodes: 3
@@ -9,7 +10,7 @@ traffic:
 faults:
   - at 3s disk-hang node-1 node-2 node-3 for 9s
 expect:
-  - {served: 100%, after: 4100ms}
+  - {served: 100%, after: 4250ms}
 gateway:
   - |
     quorum_loss: {serve_for: 1h, rate_limits: whole}
