@@ -249,39 +249,44 @@ impl PreAuthLimited {
     /// # Errors
     /// The client's address is denied, the body is too large, the API version is retired, a rule with
     /// its own response is not met, a quota is exhausted or undecided, or the node is overloaded.
-    pub async fn check(
+    #[expect(clippy::manual_async_fn, reason = "to inline its future")]
+    pub fn check(
         services: &StepServices,
         mut routed: Routed,
         body_bytes_max: u64,
         receipt: &mut Receipt<'_>,
-    ) -> Result<Self, Rejection> {
-        for lists in &routed.rule.ip_restrictions {
-            lists.check(routed.received.address())?;
-        }
-        routed.received.limit_body(routed.rule.route.body_limit().unwrap_or(body_bytes_max))?;
+    ) -> impl Future<Output = Result<Self, Rejection>> {
+        // TCP routes are a second caller, which would cost each HTTP request a call.
+        #[inline(always)]
+        async move {
+            for lists in &routed.rule.ip_restrictions {
+                lists.check(routed.received.address())?;
+            }
+            routed.received.limit_body(routed.rule.route.body_limit().unwrap_or(body_bytes_max))?;
 
-        if let Some(lifecycle) = &routed.rule.lifecycle
-            && lifecycle.is_past_sunset(services.world.clock.wall())
-        {
-            return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
-        }
+            if let Some(lifecycle) = &routed.rule.lifecycle
+                && lifecycle.is_past_sunset(services.world.clock.wall())
+            {
+                return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
+            }
 
-        if routed.rule.expressions.is_some() {
-            routed.check_early_rules()?;
-        }
-        if routed.rule.pre_auth_charges.is_empty() {
-            return Ok(Self { routed, charged: None });
-        }
-        if routed.rule.expressions.is_some() {
-            routed.evaluate_pre_auth_charges()?;
-        }
+            if routed.rule.expressions.is_some() {
+                routed.check_early_rules()?;
+            }
+            if routed.rule.pre_auth_charges.is_empty() {
+                return Ok(Self { routed, charged: None });
+            }
+            if routed.rule.expressions.is_some() {
+                routed.evaluate_pre_auth_charges()?;
+            }
 
-        let Routed { received, rule, .. } = &routed;
-        let phase = routed.pre_auth_charges();
-        let charging =
-            Charging { services, rule, phase, received, auth: AuthResult::default(), metered: None };
-        let charged = charging.charge(receipt).await?;
-        Ok(Self { routed, charged })
+            let Routed { received, rule, .. } = &routed;
+            let phase = routed.pre_auth_charges();
+            let charging =
+                Charging { services, rule, phase, received, auth: AuthResult::default(), metered: None };
+            let charged = charging.charge(receipt).await?;
+            Ok(Self { routed, charged })
+        }
     }
 }
 
@@ -335,26 +340,30 @@ impl Admitted {
     /// # Errors
     /// No upstream serves the request's partition, a quota is exhausted or undecided, or the node is
     /// overloaded.
-    pub async fn admit(
+    #[expect(clippy::manual_async_fn, reason = "to inline its future")]
+    pub fn admit(
         services: &StepServices,
         estimated: Estimated,
         receipt: &mut Receipt<'_>,
-    ) -> Result<Self, Rejection> {
-        let (mut authenticated, metered) = estimated.into_parts();
-        let Routed { received, rule, .. } = &authenticated.limited.routed;
-        let auth = authenticated.result();
-        let upstream_index = rule.upstream_index(received, auth)?;
+    ) -> impl Future<Output = Result<Self, Rejection>> {
+        #[inline(always)]
+        async move {
+            let (mut authenticated, metered) = estimated.into_parts();
+            let Routed { received, rule, .. } = &authenticated.limited.routed;
+            let auth = authenticated.result();
+            let upstream_index = rule.upstream_index(received, auth)?;
 
-        let charged = match metered {
-            Some(metered) => Box::pin(authenticated.charge_metered(services, metered, receipt)).await?,
-            None if rule.charges.is_empty() => None,
-            None => {
-                let phase = authenticated.limited.routed.charges();
-                let charging = Charging { services, rule, phase, received, auth, metered: None };
-                charging.charge(receipt).await?
-            }
-        };
-        Ok(Self { authenticated, charged, upstream_index })
+            let charged = match metered {
+                Some(metered) => Box::pin(authenticated.charge_metered(services, metered, receipt)).await?,
+                None if rule.charges.is_empty() => None,
+                None => {
+                    let phase = authenticated.limited.routed.charges();
+                    let charging = Charging { services, rule, phase, received, auth, metered: None };
+                    charging.charge(receipt).await?
+                }
+            };
+            Ok(Self { authenticated, charged, upstream_index })
+        }
     }
 
     pub fn rule(&self) -> &Arc<RouteRule> {

@@ -301,7 +301,9 @@ impl FindRoute for Routes {
         let cohort = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
         let published = active.of(cohort.as_ref());
         listeners::check_connection(&published.source.document, received)?;
-        listeners::check_passthrough(published, received)?;
+        if !published.tcp_table.is_empty() {
+            listeners::check_passthrough(published, received)?;
+        }
 
         // If the token was verified with the keys of another revision, it is verified again.
         let token = token.filter(|token| token.is_from(&published.verifiers));

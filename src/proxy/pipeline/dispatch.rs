@@ -35,7 +35,7 @@ pub(super) async fn dispatch(
     }
 
     // The block drops its locals before the wait for the response, which keeps them out of this future.
-    let (outgoing, idempotent, audience) = {
+    let (mut outgoing, idempotent, audience) = {
         // The gateway itself responds to OPTIONS with `Max-Forwards: 0`.
         let is_last_hop = max_forwards::is_exhausted(admitted.received());
         let options = if is_last_hop { Some(direct::options(admitted.rule())) } else { None };
@@ -58,6 +58,11 @@ pub(super) async fn dispatch(
         Some(audience) if exchange.rule.as_ref().is_some_and(|rule| rule.has_cached_upstream) => {
             Box::pin(cache::dispatch(gateway, audience, outgoing, idempotent, exchange)).await
         }
+        // Without the future of `forward`, which would cost a plain request over 100 instructions.
+        None if idempotent.is_none() => {
+            gateway.mirrors.mirror_if_sampled(&mut outgoing);
+            upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await.map(Dispatched::Upstream)
+        }
         audience => {
             let stale = audience.and_then(|audience| gateway.cache.stale_access(&outgoing, &audience));
             forward(gateway, outgoing, idempotent, stale, exchange).await
@@ -67,7 +72,6 @@ pub(super) async fn dispatch(
 }
 
 /// Sends a request that the cache does not serve.
-#[inline]
 pub(super) async fn forward(
     gateway: &Gateway,
     mut outgoing: Box<Outgoing>,

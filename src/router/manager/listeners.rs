@@ -120,10 +120,10 @@ pub(super) fn check_connection(
 
 /// Rejects a request on a terminated TLS connection for a host that the listener passes through. A browser
 /// then opens a connection for that host.
-#[inline]
+#[inline(never)]
 pub(super) fn check_passthrough(published: &Published, received: &Received) -> Result<(), Rejection> {
     let caller = &received.arrival().caller;
-    if published.tcp_table.is_empty() || caller.scheme != Scheme::Https {
+    if caller.scheme != Scheme::Https {
         return Ok(());
     }
 

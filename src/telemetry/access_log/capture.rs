@@ -13,6 +13,7 @@ use super::{LINES, Lines};
 use crate::exchange::Target;
 
 /// `None` if no access log is configured.
+#[inline]
 pub fn capture(parts: &Parts) -> Option<Box<Target>> {
     LINES.get().map(|lines| Target::of(parts, &lines.settings))
 }
@@ -44,6 +45,7 @@ pub fn redact(target: &mut Target, common: impl FnOnce() -> Option<Arc<Common>>)
 }
 
 impl Target {
+    #[inline(never)]
     fn of(parts: &Parts, settings: &AccessLogFile) -> Box<Self> {
         let host = || {
             // Omit any userinfo in a malformed target.
