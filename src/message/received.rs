@@ -287,12 +287,12 @@ impl Received {
         self.0.parts.extensions.get::<Protocol>().map(Protocol::as_str)
     }
 
-    /// The value of one of the gateway's cookies, unless this name has several values.
+    /// The value of one of the gateway's cookies, if there is exactly one of this name.
     pub fn cookie(&self, name: &str) -> Option<String> {
         let prefix = if self.scheme() == Scheme::Https { HOST_PREFIX } else { "" };
         let name = format!("{prefix}{name}");
 
-        let mut values = named_values::distinct_cookies(self.headers(), &name);
+        let mut values = named_values::cookies(self.headers(), &name);
         match (values.next(), values.next()) {
             (Some(value), None) => value.map(Cow::into_owned),
             _ => None,

@@ -187,3 +187,11 @@ fn non_ascii_characters_in_a_query_are_percent_encoded() {
     let too_long = http::Request::get(format!("/?{}", "ü".repeat(20_000))).header("host", "h");
     assert!(matches!(check(too_long), Err(Rejection::Malformed { .. })));
 }
+
+#[test]
+fn a_cookie_of_the_gateway_counts_only_if_it_is_sent_once() {
+    for (cookies, expected) in [("a=1; b=2", Some("1")), ("a=1; a=1", None), ("a=1; a=2", None)] {
+        let request = http::Request::get("/").header("host", "h").header("cookie", cookies);
+        assert_eq!(check(request).expect("a valid request").cookie("a").as_deref(), expected, "{cookies}");
+    }
+}
