@@ -77,7 +77,7 @@ fn manifest(kind: Kind, id: &str, fields: &str) -> String {
 pub(crate) fn connect(translation: &Translation, host: &str) -> String {
     let routes = &translation.configuration.tcp_routes;
     let by_host = crate::hosts::enclosing(host)
-        .find_map(|pattern| routes.iter().find(|route| route.matches.hosts.iter().any(|it| *it == pattern)));
+        .find_map(|pattern| routes.iter().find(|route| route.matches.hosts.contains(&pattern)));
     let Some(route) = by_host.or_else(|| routes.iter().find(|route| route.matches.hosts.is_empty())) else {
         return "none".to_owned();
     };
