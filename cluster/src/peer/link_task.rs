@@ -35,8 +35,11 @@ const REPLACE_LANE_EVERY: Duration = Duration::from_secs(2);
 /// Retry delay after a failed reconnect.
 const REPLACE_AGAIN: Duration = Duration::from_secs(5);
 /// How long new RPCs are held while the old connection drains, beyond one round trip. Short, because a
-/// response may depend on a held RPC. On timeout, the old connection stays in use and is replaced later.
+/// response may depend on a held RPC.
 const HOLD_MAX: Duration = Duration::from_millis(50);
+/// After the hold, the new connection waits this long for a moment without an RPC in flight, such as the one
+/// between two long polls. Then it is closed, and the link tries again.
+const STANDBY_MAX: Duration = Duration::from_secs(1);
 /// A relayed connection that is idle for this long is closed.
 const RELAY_UNUSED_MAX: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -111,6 +114,8 @@ struct Successor<'a> {
     opening: Option<BoxFuture<'a, Result<Connection, CallError>>>,
     /// The open connection, and the deadline for the old one to drain.
     open: Option<(Connection, Instant)>,
+    /// Until when new RPCs are held for it.
+    held_until: Option<Instant>,
     again_at: Option<Instant>,
 }
 
@@ -289,6 +294,7 @@ impl LinkTask {
                 && let Some((next, _)) = successor.open.take()
             {
                 connection = next;
+                successor.held_until = None;
                 in_flight = InFlight::default();
                 tracing::info!(
                     node = %self.key.to.name,
@@ -297,12 +303,8 @@ impl LinkTask {
                 );
             }
 
-            // New RPCs are held while the old connection drains for its successor.
-            let may_send = connection.wire.has_room() && successor.open.is_none();
-            let held_until = match &successor.open {
-                Some((_, until)) => *until,
-                None => Instant::now(),
-            };
+            let may_send = connection.wire.has_room() && successor.held_until.is_none();
+            let held_until = successor.held_until.unwrap_or_else(Instant::now);
             tokio::select! {
                 biased;
                 _ = tick.tick() => {
@@ -313,14 +315,13 @@ impl LinkTask {
                         Err(error) => break Err(error),
                     }
                 }
-                () = sleep_until(held_until), if successor.open.is_some() => {
-                    successor.open = None;
-                    successor.again_at = Some(Instant::now() + CHECK_INTERVAL);
-                }
+                () = sleep_until(held_until), if successor.held_until.is_some() => successor.held_until = None,
                 opened = successor.opened() => match opened {
                     Ok(next) => {
                         let round_trip = self.state.round_trip.lock().unwrap_or_default();
-                        successor.open = Some((next, Instant::now() + round_trip + HOLD_MAX));
+                        let held_until = Instant::now() + round_trip + HOLD_MAX;
+                        successor.held_until = Some(held_until);
+                        successor.open = Some((next, held_until + STANDBY_MAX));
                     }
                     Err(error) => {
                         successor.again_at = Some(Instant::now() + REPLACE_AGAIN);
@@ -398,6 +399,8 @@ impl LinkTask {
     fn replace<'a>(&'a self, present: &Connection, successor: &mut Successor<'a>, now: Instant) {
         let Some(changed_at) = present.trust.changed_at() else { return };
         let turn = changed_at + REPLACE_LANE_EVERY * u32::from(self.key.lane.code() - 1);
+        successor.open.take_if(|(_, deadline)| now >= *deadline);
+
         let under_way = successor.opening.is_some() || successor.open.is_some();
         if !under_way && now >= turn && successor.again_at.is_none_or(|again| now >= again) {
             successor.opening = Some(Box::pin(self.open()));

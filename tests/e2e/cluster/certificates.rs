@@ -54,7 +54,7 @@ fn reconnected(cluster: &Cluster, leader: usize) -> impl Fn(usize) -> Vec<String
             let followers = names.iter().filter(|name| **name != names[leader]);
             followers.flat_map(|name| ["Raft", "Heartbeat"].map(|lane| line(name, lane))).collect()
         } else {
-            ["Quota", "Control"].map(|lane| line(&names[leader], lane)).to_vec()
+            ["Heartbeat", "Quota", "Control"].map(|lane| line(&names[leader], lane)).to_vec()
         }
     }
 }

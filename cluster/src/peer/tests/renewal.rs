@@ -99,6 +99,26 @@ async fn lanes_reconnect_in_turn_without_a_failed_rpc() {
     assert_ne!(port(&peers, &to, Lane::Quota, 0).await, before.1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lane_with_a_long_poll_reconnects_between_two_polls() {
+    // Each delay puts the polls into another phase relative to the link's periodic checks.
+    for delay_ms in (0..500).step_by(50) {
+        // given a lane on which one poll follows another
+        let ca = Authority::new();
+        let (of_n1, tls) = watch::channel(ca.tls("n1"));
+        let peers = Peers::new(world(), tls, me("n1", Some(1), Some(1)));
+        let (_listener, to) = listen(fixed(ca.tls("n2")));
+        port(&peers, &to, Lane::Heartbeat, delay_ms).await;
+
+        // when n1 gets a new certificate
+        of_n1.send_replace(ca.tls("n1"));
+        let replaced = timeout(CHECK_INTERVAL / 6, until_made_anew(&peers, &to, Lane::Heartbeat, 500)).await;
+
+        // then the connection is replaced long before the old one is verified again
+        assert!(replaced.is_ok(), "the lane kept its connection with polls delayed by {delay_ms} ms");
+    }
+}
+
 /// `to` behind a link with this round trip.
 fn at_a_distance(to: &Target, round_trip: Duration) -> Target {
     let port = to.address.parse::<std::net::SocketAddr>().expect("an address").port();
