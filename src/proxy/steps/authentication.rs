@@ -109,7 +109,7 @@ impl PendingAuthentication {
             Ok(None) | Err(_) => VisitorLimits::of(services, self.routed()),
         };
 
-        match self.try_remedies(services, buffers, &visitor, cookies, seen).await {
+        match self.try_remedies(services, buffers, cookies, seen).await {
             Ok(authenticated) => Ok(authenticated),
             Err(rejection) => Err(visitor.count(services, rejection, seen.holder.as_deref()).await),
         }
@@ -119,7 +119,6 @@ impl PendingAuthentication {
         self,
         services: &StepServices,
         buffers: &BufferBudget,
-        visitor: &VisitorLimits,
         cookies: &mut Vec<HeaderValue>,
         seen: &mut SeenCredentials,
     ) -> Result<Authenticated, Rejection> {
@@ -138,7 +137,7 @@ impl PendingAuthentication {
             }
         }
 
-        let mut calls = ServiceCalls { services, buffers, visitor, cookies, edits: None };
+        let mut calls = ServiceCalls { services, buffers, cookies, edits: None };
         // Each pass discards the credential of a later location, so there are at most eight.
         let mut discarded = None;
         loop {
@@ -149,9 +148,7 @@ impl PendingAuthentication {
                 break;
             };
 
-            if holder.take().or_else(|| limited.routed.holder_of_rejected(services, rejection)).is_none() {
-                visitor.count_ignored(services).await;
-            }
+            *holder = None;
             limited.routed.discard_credential(index);
             discarded = Some(index);
             *ignored += 1;
@@ -201,12 +198,6 @@ async fn verify(
     }
 
     let needs_service = routed.needs_issuer_service(services, &identified);
-    let is_costly =
-        matches!(identified, Err(Rejection::Auth(AuthError::NeedsIntrospection | AuthError::WrongPassword)));
-    if is_costly && !needs_service {
-        calls.visitor.check(services).await?;
-    }
-
     let identified = match identified {
         _ if needs_service => match Box::pin(calls.identify(&mut routed)).await {
             Ok(identity) => {

@@ -114,14 +114,6 @@ impl QuotaKey {
         self.values = values;
     }
 
-    /// The key of a second bucket beside each of this key's, with the same limit.
-    pub fn twin(&self) -> Self {
-        let secret = SecretKey::new(self.secret.map(|byte| !byte));
-        let twin =
-            Self::new(Arc::clone(&self.quota), self.route.clone(), secret, self.has_authenticated_header);
-        Self { values: self.values.clone(), ..twin }
-    }
-
     /// Sets the tenant that a caller has named. The keys of one call may name different ones.
     pub fn of_tenant(self, tenant: Option<TenantId>) -> Self {
         Self { tenant, ..self }

@@ -162,8 +162,8 @@ impl Comparison {
         self.setup.gateway.iter().filter_map(|revision| Some((revision, revision.takes(&request.route)?)))
     }
 
-    /// Whether only the buckets of [`Trace::costs`] can have rejected a request. Wrong credentials have
-    /// buckets of their own.
+    /// Whether only the buckets of [`Trace::costs`] can have rejected a request. Wrong credentials pay
+    /// only the limits for visitors.
     fn is_checked(&self, request: &Request) -> bool {
         let has_known_buckets = |(revision, route): (&Revision, &Route)| {
             let mut quotas = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));

@@ -19,7 +19,6 @@ use router::policy::forward_auth::{AuthCall, CacheKey, ForwardAuthRule, NewAppro
 use world::capacity::Owner;
 
 use super::anonymous::CredentialNeed;
-use super::visitor_limits::VisitorLimits;
 use super::{Identified, allows_introspection};
 use crate::steps::buffering::{Buffered, OVERLOADED, is_rpc_stream, read_whole};
 use crate::steps::{Routed, StepServices, owner_of};
@@ -86,7 +85,6 @@ const NO_SERVICE: Rejection = Rejection::Internal { why: "the route has no issue
 pub(super) struct ServiceCalls<'r> {
     pub services: &'r StepServices,
     pub buffers: &'r BufferBudget,
-    pub visitor: &'r VisitorLimits,
     /// For the client's response.
     pub cookies: &'r mut Vec<HeaderValue>,
     pub edits: Option<Box<ApprovedEdits>>,
@@ -160,9 +158,6 @@ impl ServiceCalls<'_> {
         let obtained = match key.and_then(|key| self.services.forward_auth.cached(&key, &head.headers)) {
             Some(approval) => Obtained { approval, miss: None },
             None => {
-                if identity.is_none() {
-                    self.visitor.check(self.services).await?;
-                }
                 let miss = key.map(|key| Box::new((key, head.headers.clone())));
                 let approval = self.call(routed, service, head, body.clone(), owner.clone()).await?;
                 Obtained { approval, miss }

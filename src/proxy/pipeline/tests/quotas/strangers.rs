@@ -55,25 +55,23 @@ async fn a_failed_credential_counts_as_a_visitor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_auth_service_gets_no_more_failures_than_the_limit_for_visitors() {
+async fn the_auth_service_still_decides_when_visitors_have_used_up_their_limit() {
     let route = format!("{OPTIONAL}, {FOR_VISITORS}, forward_auth: {{upstream: blue, path: /verify}}");
     let fixture = start("address", &route, |_, _| UpstreamAction::Respond(DENIED)).await;
-
     assert_eq!(flood(&fixture, ANONYMOUS).await, limited("401"));
-    let calls = fixture.client.seen().len();
-    assert!((10..=11).contains(&calls), "{calls}");
 
+    // Only the service can tell a customer's session from a guess.
     assert_eq!(flood(&fixture, ANONYMOUS).await, ["429"; 12]);
-    assert_eq!(fixture.client.seen().len(), calls);
+    assert_eq!(fixture.client.seen().len(), 24);
 }
 
 #[tokio::test(start_paused = true)]
-async fn ordinary_visitors_do_not_keep_a_request_from_the_auth_service() {
-    let route = format!("{OPTIONAL}, {FOR_VISITORS}, forward_auth: {{upstream: blue, path: /verify}}");
-    let fixture = start("address", &route, |_, _| UpstreamAction::Respond(OK)).await;
+async fn a_limit_by_address_without_a_condition_protects_the_auth_service() {
+    let route = format!("{OPTIONAL}, quotas: [q], forward_auth: {{upstream: blue, path: /verify}}");
+    let fixture = start("address", &route, |_, _| UpstreamAction::Respond(DENIED)).await;
 
-    assert_eq!(flood(&fixture, ANONYMOUS).await, limited("200"));
-    assert_eq!(fixture.client.seen().iter().filter(|head| head.contains("/verify")).count(), 12);
+    assert_eq!(flood(&fixture, ANONYMOUS).await, limited("401"));
+    assert_eq!(fixture.client.seen().len(), 10);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use config::cost::Cost;
 use config::diagnostic::Diagnostic;
 use config::expressions::ExpressionKey;
 use config::gateway::GatewayConfiguration;
+use config::ids::IssuerName;
 use config::quota::{KeyPart, Mode, Quota, QuotaKind};
 use config::route::{Charge, Route};
 use expression::Reads;
@@ -74,31 +75,50 @@ impl Visitors<'_> {
             || self.key_reads(quota, |reads| reads.caller || reads.headers.iter().any(is_verified))
     }
 
+    /// Whether a limit's condition or key must wait for the result of authentication.
+    fn waits_for_caller(&self, charge: &Charge, quota: &Quota) -> bool {
+        charge.when.as_ref().is_some_and(|when| when.as_str().contains("caller.")) || self.is_by_caller(quota)
+    }
+
+    /// Whether a wrong credential costs a call to another service, or a password hash.
+    fn is_verification_costly(&self) -> bool {
+        let access = &self.route.access;
+        let issuers = &self.document.issuers;
+        let is_introspected =
+            |name: &IssuerName| issuers.iter().any(|it| it.name == *name && it.introspection.is_some());
+
+        self.route.forward_auth.is_some()
+            || access.issuer_service(issuers).is_some()
+            || access
+                .credentials()
+                .is_some_and(|it| it.basic_auth.is_some() || it.issuers.iter().any(is_introspected))
+    }
+
     /// A rate limit that needs no identity looks as if it protected the authentication.
     fn unlimited_guesses(&self, path: &str) -> Option<Diagnostic> {
-        let access = &self.route.access;
-        let is_costly = self.route.forward_auth.is_some()
-            || access.issuer_service(&self.document.issuers).is_some()
-            || access.credentials().is_some_and(|access| access.basic_auth.is_some());
-
         let limits = || {
-            let fixed =
-                self.quotas().filter(|(charge, _)| matches!(charge.cost, Cost::Fixed(_) | Cost::Computed(_)));
-            fixed
-                .map(|(_, quota)| quota)
-                .filter(|quota| quota.kind() == QuotaKind::Rate && quota.is_pre_auth())
+            self.quotas().filter(|(charge, quota)| {
+                matches!(charge.cost, Cost::Fixed(_) | Cost::Computed(_))
+                    && quota.kind() == QuotaKind::Rate
+                    && quota.is_pre_auth()
+            })
         };
-        if !is_costly || limits().any(|quota| self.is_by_address(quota)) {
+        let is_protected = limits()
+            .any(|(charge, quota)| self.is_by_address(quota) && !self.waits_for_caller(charge, quota));
+        if is_protected || !self.is_verification_costly() {
             return None;
         }
 
-        let name = &limits().find(|quota| !self.is_by_caller(quota))?.name;
-        let sentence =
-            format!("Quota {name} is charged after authentication, so it does not limit wrong credentials.");
+        let (_, quota) =
+            limits().find(|(_, quota)| self.is_by_address(quota) || !self.is_by_caller(quota))?;
+        let sentence = format!(
+            "Quota {} is charged after authentication, so it does not limit how many wrong credentials are verified.",
+            quota.name
+        );
         Some(Diagnostic::warning_at(
             format!("{path}.quotas"),
             sentence,
-            "add a rate limit with `key: address`",
+            "add a rate limit with `key: address` and without `when`, large enough for the customers at one address",
         ))
     }
 

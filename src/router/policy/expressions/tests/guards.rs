@@ -168,6 +168,8 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
         (&[API_KEYS, "values: {v: caller.client}", BY_VALUE], ""),
         (&[SERVICE, "quotas: [by-header]"], "wrong credentials"),
         (&[SERVICE, "quotas: [by-header, rate]"], ""),
+        (&[OPTIONAL, SERVICE, "quotas: [{quota: rate, when: '!caller.authenticated'}]"], "wrong credentials"),
+        (&[OPTIONAL, "quotas: [{quota: rate, when: '!caller.authenticated'}]"], ""),
         (&[OPTIONAL, "quotas: [by-header]"], "choose a customer's key"),
         (&[OPTIONAL, "quotas: [rate, {quota: by-header, when: caller.authenticated}]"], ""),
         (&[OPTIONAL, "quotas: [{quota: rate, when: caller.authenticated}]"], "No enforced quota"),
