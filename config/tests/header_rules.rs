@@ -56,6 +56,22 @@ fn a_member_of_the_body_with_the_name_of_a_new_variable_needs_no_new_protocol() 
 }
 
 #[test]
+fn only_the_code_of_an_expression_needs_a_new_protocol() {
+    for (expression, expected) in [
+        ("!request.path.contains('a.join(')", None),
+        (r#"request.path != "\" response.status" // or request.id"#, None),
+        ("request.path != '''it's .join('''", None),
+        ("request.json.all(response, response.status == 1)", None),
+        (r"request.path != r'\' && request.id != ''", Some("request.id")),
+        ("['http://a'].join('') == request.path", Some("join")),
+    ] {
+        let keys = format!("require: {{ok: {}}}", serde_json::json!(expression));
+        let newer = parse(&source(&keys)).expect(expression).value.keys_newer_than(10);
+        assert_eq!(newer, Vec::from_iter(expected), "{expression}");
+    }
+}
+
+#[test]
 fn a_choice_takes_one_of_the_eight_places_and_one_of_the_sixteen_expressions() {
     let names = Vec::from_iter((0..64).map(|index| format!("c{index}")));
     let quotas = Vec::from_iter(names.iter().map(|name| format!("{name}: {{key: all, limit: 1/s}}")));
