@@ -16,6 +16,9 @@ use super::extract::JsonBody;
 use super::rejection::AdminRejection;
 use super::{AdminState, stale_nodes};
 
+const NO_EFFECT: &str = "No node had a response that this purge selects. If you expected one, compare the path \
+                         with what clients send, and the group with the upstream's `Cache-Groups`.";
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum InvalidPurge {
     #[error("The active configuration has no HTTP route \"{0}\".")]
@@ -46,9 +49,10 @@ pub async fn purge(
     let Some(route) = active.routes.iter().find(|route| route.name == request.route) else {
         return Err(AdminRejection::invalid(InvalidPurge::UnknownRoute(request.route)));
     };
+    let may_be_misspelled = request.path.is_some() || request.group.is_some();
     let selection = selection(route, request).map_err(AdminRejection::invalid)?;
 
-    let applied = admin.replica.purge_cache(Arc::new(CachePurge(vec![selection]))).await;
+    let applied = admin.replica.purge_cache(Arc::new(CachePurge(vec![selection.clone()]))).await;
     let unconfirmed = applied
         .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the purge."))?
         .unconfirmed;
@@ -61,7 +65,12 @@ pub async fn purge(
     if fails_open {
         still_serving.extend(nodes.into_iter().filter(|node| node.removed).map(|node| node.node));
     }
-    Ok(Json(CachePurged { unconfirmed, still_serving, ..CachePurged::default() }))
+
+    let mut warnings = Vec::new();
+    if may_be_misspelled && unconfirmed.is_empty() && admin.monitor.has_purged_nothing(selection).await {
+        warnings.push(NO_EFFECT.to_owned());
+    }
+    Ok(Json(CachePurged { unconfirmed, still_serving, warnings, ..CachePurged::default() }))
 }
 
 /// Rejects a purge that can select nothing, so that it is not reported as a success.

@@ -42,7 +42,7 @@ pub struct CachePurged {
     /// Nodes that may serve the old responses until then, because the route fails open. Empty if no node
     /// does.
     pub still_serving: Vec<String>,
-    /// Set if the tenant is unknown.
+    /// Set if the tenant is unknown, or if no node had a response with the path or the group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The names in the request that the cluster knew before.

@@ -24,6 +24,7 @@ pub mod notify;
 mod operation_callers;
 mod outages;
 mod overview;
+mod purges;
 mod quota_usage;
 pub mod requests;
 mod routes;

@@ -4,6 +4,7 @@
 use api::monitoring::{EndpointError, ModelCooldown};
 use config::ids::UpstreamName;
 use config::upstream::Upstream;
+use state::cache_purges::Selection;
 use world::BootNs;
 use world::capacity::Usage;
 
@@ -18,6 +19,8 @@ pub trait UpstreamReports: Send + Sync {
     /// The models that have not recovered from a cooldown.
     fn cooldowns(&self, now: BootNs) -> Vec<ModelCooldown>;
     fn usage(&self, resource: UpstreamResource) -> Usage;
+    /// Whether a recent purge of `selection` has removed anything from the cache. `None`: that is not known.
+    fn purge_effect(&self, selection: &Selection) -> Option<bool>;
 }
 
 #[derive(Clone, Debug)]

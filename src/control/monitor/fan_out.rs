@@ -12,6 +12,7 @@ use router::FindRoute;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use state::accounts::AccountId;
+use state::cache_purges::Selection;
 use tokio::sync::mpsc;
 use world::BoxFuture;
 
@@ -54,6 +55,8 @@ pub enum MonitorQuery {
     OperationCallers(Vec<(String, String)>),
     /// Returns the tenant's `TenantMinutes`.
     TenantTraffic(TenantId),
+    /// Returns whether a recent purge has removed anything from the node's cache, or `null`.
+    PurgeEffect(Selection),
 }
 
 /// Why a peer's response is missing.
@@ -118,6 +121,7 @@ impl Monitor {
             MonitorQuery::UsageCurves(ids) => encode(&self.usage_samples.curves(&ids)),
             MonitorQuery::OperationCallers(operations) => encode(&self.local_callers(&operations)),
             MonitorQuery::TenantTraffic(tenant) => encode(&self.local_tenant_traffic(&tenant)),
+            MonitorQuery::PurgeEffect(selection) => encode(&self.node.upstreams.purge_effect(&selection)),
             MonitorQuery::RenewSession(request) => {
                 let common = self.node.routes.common(None);
                 encode(&common.and_then(|common| self.node.logins.serve_renewal(&common.verifiers, request)))

@@ -37,13 +37,13 @@ mod store;
 pub(super) mod variant;
 mod write;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use config::ids::{RouteName, UpstreamName};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use state::cache_purges::Selection;
 use state::view::View;
 use tokio::sync::watch;
@@ -62,6 +62,8 @@ use self::store::{Entry, Key, Store};
 
 /// How often a node without traffic applies purges, so that it does not fall behind the ones that it keeps.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
+/// How many of the operators' purges a node remembers, so that the admin API can ask for their effect.
+const EFFECTS_MAX: usize = 64;
 
 /// Where a cache learns of the cluster's purges.
 #[derive(Debug)]
@@ -86,6 +88,8 @@ struct Shared {
     /// Held exclusively while purges are applied, and shared during an insertion. So each purge either finds
     /// an entry, or is seen by its insertion.
     purging: RwLock<()>,
+    /// The operators' last purges, newest first, and whether each has removed anything.
+    effects: Mutex<VecDeque<(Selection, bool)>>,
 }
 
 impl std::fmt::Debug for ResponseCache {
@@ -104,6 +108,7 @@ impl ResponseCache {
             source,
             purged_through: AtomicU64::new(0),
             purging: RwLock::new(()),
+            effects: Mutex::default(),
         }))
     }
 
@@ -123,11 +128,27 @@ impl ResponseCache {
         let _exclusive = purging.write();
         let purges = source.views.borrow().cache_purges.clone();
         match purges.since(purged_through.load(Ordering::Acquire)) {
-            Some(selections) => selections.for_each(|selection| store.purge(selection)),
+            Some(selections) => selections.for_each(|selection| self.purge(selection)),
             None => store.clear(),
         }
         purged_through.store(purges.last_index(), Ordering::Release);
         purges.last_index()
+    }
+
+    fn purge(&self, selection: &Selection) {
+        let has_removed = self.0.store.purge(selection);
+        if matches!(selection, Selection::Route { .. }) {
+            let mut effects = self.0.effects.lock();
+            effects.push_front((selection.clone(), has_removed));
+            effects.truncate(EFFECTS_MAX);
+        }
+    }
+
+    /// Whether a recent purge of `selection` has removed anything from this node. `None`: that is not known.
+    pub fn purge_effect(&self, selection: &Selection) -> Option<bool> {
+        self.catch_up();
+        let effects = self.0.effects.lock();
+        effects.iter().filter(|(purged, _)| purged == selection).map(|(_, has_removed)| *has_removed).max()
     }
 
     /// Stores a response whose request was sent after the purge at `began_after`. Returns `false` if a later

@@ -2,6 +2,7 @@
 
 use api::monitoring::ModelCooldown;
 use config::upstream::Upstream;
+use state::cache_purges::Selection;
 use telemetry::upstreams::{ReportedEndpoint, UpstreamInUse, UpstreamReports, UpstreamResource};
 use world::BootNs;
 use world::capacity::Usage;
@@ -36,6 +37,10 @@ impl UpstreamReports for Reports {
             }
         });
         summaries.collect()
+    }
+
+    fn purge_effect(&self, selection: &Selection) -> Option<bool> {
+        self.cache.purge_effect(selection)
     }
 
     fn cooldowns(&self, now: BootNs) -> Vec<ModelCooldown> {

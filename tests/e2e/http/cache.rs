@@ -92,6 +92,26 @@ fn a_purge_removes_what_it_selects_from_every_node() {
 }
 
 #[test]
+fn a_purge_warns_only_if_no_node_had_a_response() {
+    // given a response on one node, which is not the one that gets the command
+    let shop = shop();
+    let cluster = Cluster::start(3, &gateway(&shop));
+    fill(&cluster, 2, "/catalog/7", "acme");
+
+    for (selection, expected) in [
+        (["--group", "Product-7"], true),
+        (["--path", "/catalog/9"], true),
+        (["--group", "product-7"], false),
+    ] {
+        let output = cluster.run(&[&["cache", "purge", "--route", "catalog"][..], &selection].concat());
+
+        assert_eq!(ok(&output), "purged on every node");
+        let warnings = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(warnings.contains("No node had a response"), expected, "{selection:?}: {warnings}");
+    }
+}
+
+#[test]
 fn a_client_reads_its_own_write_on_every_node() {
     let shop = shop();
     let cluster = Cluster::start(3, &gateway(&shop));

@@ -214,7 +214,8 @@ impl Store {
         }
     }
 
-    pub fn purge(&self, selection: &Selection) {
+    /// Returns whether it has removed anything.
+    pub fn purge(&self, selection: &Selection) -> bool {
         let label = match selection {
             Selection::Route { group: Some(group), .. } | Selection::Upstream { group: Some(group), .. } => {
                 Some(hash_of(group))
@@ -222,9 +223,13 @@ impl Store {
             Selection::Route { route, .. } => Some(hash_of(route)),
             Selection::Upstream { .. } => None,
         };
+        let mut has_removed = false;
         for mut shard in self.shards.lock_each() {
+            let count = shard.by_key.len();
             shard.remove_where(label, |entry| entry.provenance.is_in(selection));
+            has_removed |= shard.by_key.len() < count;
         }
+        has_removed
     }
 
     pub fn clear(&self) {
