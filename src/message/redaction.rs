@@ -63,6 +63,14 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
     format!("{path}?{}", query.split('&').map(redact).collect::<Vec<_>>().join("&"))
 }
 
+/// `url` without the `user:password@` before its host. `None` if it has no such part.
+pub fn without_userinfo(url: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?']))?;
+    let authority = rest.split(['/', '?', '#']).next()?;
+    let at = authority.rfind('@')?;
+    Some(format!("{scheme}://{}", &rest[at + 1..]))
+}
+
 /// Whether a word in `text` begins like a JWT or one of the gateway's API keys. A value may itself be a URL.
 pub fn holds_credential(text: &str) -> bool {
     let mut words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
@@ -72,6 +80,14 @@ pub fn holds_credential(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_userinfo_of_a_url_is_removed() {
+        assert_eq!(without_userinfo("https://ann:p@ss@a.test/@b").as_deref(), Some("https://a.test/@b"));
+        for url in ["https://a.test/@b", "https://a.test?to=a@b", "/a?next=https://a@b", "ann@a.test"] {
+            assert_eq!(without_userinfo(url), None, "{url}");
+        }
+    }
 
     #[test]
     fn credentials_are_recognized_by_configuration_name_or_value() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use config::node::{AccessLogFile, AccessLogFormat};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
-use message::redaction::{REDACTED, holds_credential, redact_url};
+use message::redaction::{REDACTED, holds_credential, redact_url, without_userinfo};
 use router::Common;
 
 use super::{LINES, Lines};
@@ -37,7 +37,7 @@ pub fn redact(target: &mut Target, common: impl FnOnce() -> Option<Arc<Common>>)
     let headers = common.as_ref().map_or(&none, |common| &common.credential_headers);
     for (name, value) in settings.headers.iter().zip(&mut target.headers) {
         let Some(text) = value else { continue };
-        *text = redact_url(text, parameters);
+        *text = redact_url(without_userinfo(text).as_deref().unwrap_or(text), parameters);
         if headers.contains(name) || holds_credential(text) {
             *text = REDACTED.to_owned();
         }
@@ -56,7 +56,7 @@ impl Target {
             uri: parts.uri.clone(),
             version: parts.version,
             host: if settings.format == AccessLogFormat::Combined { None } else { host() },
-            referer: parts.headers.get(header::REFERER).cloned(),
+            referer: parts.headers.get(header::REFERER).and_then(referer),
             user_agent: parts.headers.get(header::USER_AGENT).cloned(),
             headers: settings.headers.iter().map(|name| joined(&parts.headers, name)).collect(),
         })
@@ -72,6 +72,13 @@ impl Target {
         self.referer = self.referer.take().and_then(|referer| {
             redact_url(&String::from_utf8_lossy(referer.as_bytes()), parameters).try_into().ok()
         });
+    }
+}
+
+fn referer(value: &HeaderValue) -> Option<HeaderValue> {
+    match without_userinfo(&String::from_utf8_lossy(value.as_bytes())) {
+        Some(url) => url.try_into().ok(),
+        None => Some(value.clone()),
     }
 }
 

@@ -165,7 +165,7 @@ routes:
     let mut cluster = Cluster::start_with(1, routes, settings);
     let headers = [
         ("user-agent", "Bot/1 \"x\""),
-        ("referer", "https://a.test/page?token=t"),
+        ("referer", "https://ann:secret@a.test/page?token=t"),
         ("x-app", "secret"),
         ("x-region", "eu"),
         ("x-region", "us"),
