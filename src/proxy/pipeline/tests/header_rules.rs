@@ -107,3 +107,14 @@ async fn a_rule_with_a_status_comes_before_authentication_unless_it_reads_the_ca
     assert_eq!(client.request(&as_client("bob")).await.1, "Gone");
     assert_eq!(client.outcome(&as_client("ann")).await, "200");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_with_the_status_401_sends_a_challenge() {
+    let rule = route_with("access: public, require: {a: {expression: has(request.headers.a), status: 401}}");
+    let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+
+    let (head, _) = client.request(&get("")).await;
+
+    assert!(head.starts_with("http/1.1 401"), "{head}");
+    assert!(head.contains("www-authenticate: bearer realm=\"quorumgate\"\r\n"), "{head}");
+}
