@@ -172,7 +172,7 @@ fn outage(policy: &QuorumLossStatus) -> String {
         (0, _) if *closed_routes == 0 => {
             "`quorum_loss` is not set, so each quota's `on_quorum_loss` applies".to_owned()
         }
-        (0, _) => format!("fails closed: without a quorum, {closed} return 503; see `quorum_loss`"),
+        (0, _) => format!("fails closed: without a quorum, {closed} reject all traffic; see `quorum_loss`"),
         (_, None) => format!("fails open: without a quorum, serves for {serve_for}{exceptions}"),
         (_, Some(0)) => {
             format!("FAILING CLOSED: this node's state is older than {serve_for}, or of unknown age")
