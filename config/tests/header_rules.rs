@@ -62,6 +62,7 @@ fn only_the_code_of_an_expression_needs_a_new_protocol() {
         (r#"request.path != "\" response.status" // or request.id"#, None),
         ("request.path != '''it's .join('''", None),
         ("request.json.all(response, response.status == 1)", None),
+        ("request.json.all(request, request.ok) && request.id != ''", Some("request.id")),
         (r"request.path != r'\' && request.id != ''", Some("request.id")),
         ("['http://a'].join('') == request.path", Some("join")),
     ] {

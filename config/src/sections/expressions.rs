@@ -4,14 +4,13 @@
 //! whatever the version of the CEL library.
 
 mod grants;
+mod new_names;
 mod rule;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use crate::action::NewPath;
@@ -56,35 +55,8 @@ impl ExpressionSource {
 
     /// The first variable or function in it that needs [`Feature::HeaderRules`](crate::protocol::Feature).
     pub(crate) fn name_since_header_rules(&self) -> Option<&'static str> {
-        let code = without_strings_and_comments(&self.0);
-        let is_variable = |name: &str| {
-            // A member of the body or of a claim may have the same name, as in `request.json.response.status`.
-            let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '?');
-            let is_read = code.match_indices(name).any(|(start, _)| !code[..start].ends_with(is_in_name));
-
-            // So may the variable of a macro, as in `list.all(response, response.status == 1)`.
-            let root = name.split('.').next().unwrap_or(name);
-            is_read && !code.replace(char::is_whitespace, "").contains(&format!("({root},"))
-        };
-        let variables = ["response.status", "response.headers", "request.all_cookies", "request.id"];
-        variables.into_iter().find(|name| is_variable(name)).or(code.contains(".join(").then_some("join"))
+        new_names::since_header_rules(&self.0)
     }
-}
-
-fn without_strings_and_comments(source: &str) -> Cow<'_, str> {
-    static TEXT: LazyLock<Regex> = LazyLock::new(|| {
-        // Raw strings have no escapes. Triple quotes must be tried before single ones.
-        let forms = [
-            r#"\b[bB]?[rR](?:""".*?"""|'''.*?'''|"[^"]*"|'[^']*')"#,
-            r#""""(?:\\.|[^\\])*?""""#,
-            r"'''(?:\\.|[^\\])*?'''",
-            r#""(?:\\.|[^\\"])*""#,
-            r"'(?:\\.|[^\\'])*'",
-            r"//[^\n]*",
-        ];
-        Regex::new(&format!("(?s){}", forms.join("|"))).expect("a valid pattern")
-    });
-    TEXT.replace_all(source, " ")
 }
 
 impl TryFrom<String> for ExpressionSource {
