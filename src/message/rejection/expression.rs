@@ -96,6 +96,11 @@ impl Rejection {
         let ExpressionRejection::Rule { name, response, .. } = &**rejection else { return None };
         Some((name, (*response)?))
     }
+
+    /// Whether a rule responds with 401, which needs the same challenges as a missing credential.
+    pub fn is_rule_with_401(&self) -> bool {
+        self.rule_response().is_some_and(|(_, response)| response.status == StatusCode::UNAUTHORIZED)
+    }
 }
 
 impl From<ExpressionRejection> for Rejection {

@@ -166,7 +166,9 @@ fn error_response(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection)
     };
 
     let mut response = problem::http_response(exchange.arrival.id, rejection, format);
-    if let (Rejection::Auth(_), Some(challenge)) = (rejection, &exchange.challenge) {
+    if let Some(challenge) = &exchange.challenge
+        && (matches!(rejection, Rejection::Auth(_)) || rejection.is_rule_with_401())
+    {
         challenge.extend(response.status(), response.headers_mut());
     }
     if let Some(rule) = &exchange.rule {

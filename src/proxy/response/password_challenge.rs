@@ -8,14 +8,19 @@ use message::rejection::Rejection;
 
 /// The other challenges stay only if the route also accepts tokens or API keys.
 pub(crate) fn add(access: &Access, rejection: &Rejection, headers: &mut HeaderMap) {
-    let (Some(access), Rejection::Auth(error)) = (access.credentials(), rejection) else { return };
+    let is_forbidden = match rejection {
+        Rejection::Auth(error) => error.is_forbidden(),
+        _ if rejection.is_rule_with_401() => false,
+        _ => return,
+    };
+    let Some(access) = access.credentials() else { return };
     let Some(settings) = &access.basic_auth else { return };
 
     if access.has_only_passwords() {
         headers.remove(WWW_AUTHENTICATE);
     }
     let realm = settings.realm.replace('\\', "\\\\").replace('"', "\\\"");
-    if !error.is_forbidden()
+    if !is_forbidden
         && let Ok(challenge) = HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
     {
         headers.append(WWW_AUTHENTICATE, challenge);

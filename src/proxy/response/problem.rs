@@ -152,8 +152,7 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
 
     match rejection {
         Rejection::Auth(error) => put(header::WWW_AUTHENTICATE, bearer_challenge(error)),
-        // RFC 9110 requires a challenge with every 401.
-        _ if rejection.rule_response().is_some_and(|(_, response)| response.status == 401) => {
+        _ if rejection.is_rule_with_401() => {
             put(header::WWW_AUTHENTICATE, bearer_challenge(&AuthError::Missing));
         }
         Rejection::Expression(rejection) => {

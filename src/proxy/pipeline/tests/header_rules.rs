@@ -109,12 +109,20 @@ async fn a_rule_with_a_status_comes_before_authentication_unless_it_reads_the_ca
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rule_with_the_status_401_sends_a_challenge() {
-    let rule = route_with("access: public, require: {a: {expression: has(request.headers.a), status: 401}}");
-    let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+async fn a_rule_with_the_status_401_sends_the_challenge_of_its_route() {
+    let challenges = async |keys: &str| {
+        let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), route_with(keys)).await;
+        let (head, _) = client.request(&get("")).await;
+        assert!(head.starts_with("http/1.1 401"), "{head}");
+        Vec::from_iter(
+            head.lines().filter_map(|line| line.strip_prefix("www-authenticate: ")).map(str::to_owned),
+        )
+    };
+    let rule = "require: {a: {expression: caller.authenticated, status: 401}}";
 
-    let (head, _) = client.request(&get("")).await;
-
-    assert!(head.starts_with("http/1.1 401"), "{head}");
-    assert!(head.contains("www-authenticate: bearer realm=\"quorumgate\"\r\n"), "{head}");
+    for access in ["api_keys: true", "basic_auth: {users: ['ann:{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=']}"] {
+        let expected = challenges(&format!("access: {{{access}}}")).await;
+        assert!(expected.iter().any(|challenge| challenge.starts_with("basic")), "{expected:?}");
+        assert_eq!(challenges(&format!("access: {{{access}, optional: true}}, {rule}")).await, expected);
+    }
 }
