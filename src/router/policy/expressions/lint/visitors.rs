@@ -65,19 +65,37 @@ impl Visitors<'_> {
         counts_by_address(quota) || self.key_reads(quota, reads_address)
     }
 
-    /// Whether the key has something that authentication has established.
-    fn is_by_caller(&self, quota: &Quota) -> bool {
+    /// Whether authentication sets this header.
+    fn is_verified(&self, header: &String) -> bool {
         let from_service = self.route.access.headers_from_service(&self.document.issuers);
-        let is_verified =
-            |header: &String| identity_headers(self.route).chain(from_service).any(|it| it == header);
-
-        quota.key.iter().any(|part| matches!(part, KeyPart::Header(name) if is_verified(name)))
-            || self.key_reads(quota, |reads| reads.caller || reads.headers.iter().any(is_verified))
+        identity_headers(self.route).chain(from_service).any(|it| it == header)
     }
 
-    /// Whether a limit's condition or key must wait for the result of authentication.
+    fn reads_caller(&self, reads: &Reads) -> bool {
+        reads.caller || reads.headers.iter().any(|header| self.is_verified(header))
+    }
+
+    /// Whether the key has something that authentication has established.
+    fn is_by_caller(&self, quota: &Quota) -> bool {
+        quota.key.iter().any(|part| matches!(part, KeyPart::Header(name) if self.is_verified(name)))
+            || self.key_reads(quota, |reads| self.reads_caller(reads))
+    }
+
+    /// Whether a limit's key, condition or cost is unknown before authentication.
     fn waits_for_caller(&self, charge: &Charge, quota: &Quota) -> bool {
-        charge.when.as_ref().is_some_and(|when| when.as_str().contains("caller.")) || self.is_by_caller(quota)
+        let cost = match &charge.cost {
+            Cost::Computed(cost) => {
+                self.route.values.get(cost.value.as_str()).map(|it| (ExpressionKey::Value(&cost.value), it))
+            }
+            _ => None,
+        };
+        // The index is only for messages.
+        let when = charge.when.as_ref().map(|when| (ExpressionKey::When(0), when));
+        let mut programs =
+            cost.into_iter().chain(when).filter_map(|(key, source)| self.programs.get(key, source).ok());
+
+        self.is_by_caller(quota)
+            || programs.any(|program| program.reads().json || self.reads_caller(program.reads()))
     }
 
     /// Whether a wrong credential costs a call to another service, or a password hash.

@@ -170,6 +170,16 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
         (&[SERVICE, "quotas: [by-header, rate]"], ""),
         (&[OPTIONAL, SERVICE, "quotas: [{quota: rate, when: '!caller.authenticated'}]"], "wrong credentials"),
         (&[OPTIONAL, "quotas: [{quota: rate, when: '!caller.authenticated'}]"], ""),
+        (&[SERVICE, r#"quotas: [{quota: rate, when: "request.method != 'caller.x'"}]"#], ""),
+        (
+            &[
+                OPTIONAL,
+                SERVICE,
+                "values: {v: 'caller.authenticated ? 0 : 1'}",
+                "quotas: [{quota: rate, cost: {value: v, max: 1}}]",
+            ],
+            "wrong credentials",
+        ),
         (&[OPTIONAL, "quotas: [by-header]"], "choose a customer's key"),
         (&[OPTIONAL, "quotas: [rate, {quota: by-header, when: caller.authenticated}]"], ""),
         (&[OPTIONAL, "quotas: [{quota: rate, when: caller.authenticated}]"], "No enforced quota"),
