@@ -19,7 +19,7 @@ pub trait UpstreamReports: Send + Sync {
     /// The models that have not recovered from a cooldown.
     fn cooldowns(&self, now: BootNs) -> Vec<ModelCooldown>;
     fn usage(&self, resource: UpstreamResource) -> Usage;
-    /// Whether a recent purge of `selection` has removed anything from the cache. `None`: that is not known.
+    /// Whether the last purge of `selection` has removed anything from the cache. `None`: that is not known.
     fn purge_effect(&self, selection: &Selection) -> Option<bool>;
 }
 

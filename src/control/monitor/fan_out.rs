@@ -55,7 +55,7 @@ pub enum MonitorQuery {
     OperationCallers(Vec<(String, String)>),
     /// Returns the tenant's `TenantMinutes`.
     TenantTraffic(TenantId),
-    /// Returns whether a recent purge has removed anything from the node's cache, or `null`.
+    /// Returns whether the last such purge has removed anything from the node's cache, or `null`.
     PurgeEffect(Selection),
 }
 

@@ -6,7 +6,7 @@ use super::Monitor;
 use super::fan_out::MonitorQuery;
 
 impl Monitor {
-    /// Whether every member reports that its recent purges of `selection` have removed nothing.
+    /// Whether every member reports that its last purge of `selection` has removed nothing.
     pub async fn has_purged_nothing(&self, selection: Selection) -> bool {
         let local = self.node.upstreams.purge_effect(&selection);
         if local != Some(false) {

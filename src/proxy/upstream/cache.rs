@@ -144,11 +144,11 @@ impl ResponseCache {
         }
     }
 
-    /// Whether a recent purge of `selection` has removed anything from this node. `None`: that is not known.
+    /// Whether the last purge of `selection` has removed anything from this node. `None`: that is not known.
     pub fn purge_effect(&self, selection: &Selection) -> Option<bool> {
         self.catch_up();
         let effects = self.0.effects.lock();
-        effects.iter().filter(|(purged, _)| purged == selection).map(|(_, has_removed)| *has_removed).max()
+        effects.iter().find(|(purged, _)| purged == selection).map(|(_, has_removed)| *has_removed)
     }
 
     /// Stores a response whose request was sent after the purge at `began_after`. Returns `false` if a later

@@ -102,6 +102,7 @@ fn a_purge_warns_only_if_no_node_had_a_response() {
         (["--group", "Product-7"], true),
         (["--path", "/catalog/9"], true),
         (["--group", "product-7"], false),
+        (["--group", "product-7"], true),
     ] {
         let output = cluster.run(&[&["cache", "purge", "--route", "catalog"][..], &selection].concat());
 
