@@ -63,12 +63,18 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
     format!("{path}?{}", query.split('&').map(redact).collect::<Vec<_>>().join("&"))
 }
 
-/// `url` without the `user:password@` before its host. `None` if it has no such part.
-pub fn without_userinfo(url: &str) -> Option<String> {
-    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?']))?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let at = authority.rfind('@')?;
-    Some(format!("{scheme}://{}", &rest[at + 1..]))
+/// `text` without the `user:password@` of each URL in it.
+pub fn without_userinfo(text: &str) -> String {
+    let mut kept = String::new();
+    for part in text.split_inclusive("//") {
+        let is_after_scheme = kept == "//" || kept.ends_with("://");
+        let authority = part.split(|char: char| "/?#".contains(char) || char.is_whitespace()).next();
+        match authority.and_then(|authority| authority.rfind('@')) {
+            Some(at) if is_after_scheme => kept += &part[at + 1..],
+            _ => kept += part,
+        }
+    }
+    kept
 }
 
 /// Whether a word in `text` begins like a JWT or one of the gateway's API keys. A value may itself be a URL.
@@ -83,9 +89,16 @@ mod tests {
 
     #[test]
     fn only_the_userinfo_of_a_url_is_removed() {
-        assert_eq!(without_userinfo("https://ann:p@ss@a.test/@b").as_deref(), Some("https://a.test/@b"));
-        for url in ["https://a.test/@b", "https://a.test?to=a@b", "/a?next=https://a@b", "ann@a.test"] {
-            assert_eq!(without_userinfo(url), None, "{url}");
+        for (text, expected) in [
+            ("https://ann:p@ss@a.test/@b", "https://a.test/@b"),
+            ("//ann:p@a.test/?next=https://bob:p@b.test", "//a.test/?next=https://b.test"),
+            ("https://a.test/, https://ann:p@b.test/", "https://a.test/, https://b.test/"),
+        ] {
+            assert_eq!(without_userinfo(text), expected);
+        }
+        for text in ["https://a.test/@b", "https://a.test?to=a@b", "https://a.test; by ann@b.test", "/a//b@c"]
+        {
+            assert_eq!(without_userinfo(text), text);
         }
     }
 

@@ -37,7 +37,7 @@ pub fn redact(target: &mut Target, common: impl FnOnce() -> Option<Arc<Common>>)
     let headers = common.as_ref().map_or(&none, |common| &common.credential_headers);
     for (name, value) in settings.headers.iter().zip(&mut target.headers) {
         let Some(text) = value else { continue };
-        *text = redact_url(without_userinfo(text).as_deref().unwrap_or(text), parameters);
+        *text = redact_url(&without_userinfo(text), parameters);
         if headers.contains(name) || holds_credential(text) {
             *text = REDACTED.to_owned();
         }
@@ -76,10 +76,10 @@ impl Target {
 }
 
 fn referer(value: &HeaderValue) -> Option<HeaderValue> {
-    match without_userinfo(&String::from_utf8_lossy(value.as_bytes())) {
-        Some(url) => url.try_into().ok(),
-        None => Some(value.clone()),
+    if !value.as_bytes().contains(&b'@') {
+        return Some(value.clone());
     }
+    HeaderValue::from_bytes(without_userinfo(&String::from_utf8_lossy(value.as_bytes())).as_bytes()).ok()
 }
 
 /// All values of a header, as in nginx's `$http_NAME`.
