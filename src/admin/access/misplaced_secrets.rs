@@ -58,12 +58,24 @@ pub async fn check(
 /// The secrets in a request that creates or imports keys. The keyring does not know them yet.
 #[derive(Deserialize)]
 struct ImportedSecrets {
+    name: Option<String>,
+    tenant: Option<String>,
+    scopes: Option<Vec<String>>,
     key: Option<String>,
     sha256: Option<String>,
     #[serde(default)]
     keys: Vec<ImportedSecrets>,
     #[serde(default)]
     migrate: bool,
+}
+
+impl ImportedSecrets {
+    fn shows_own_secret(&self) -> bool {
+        let hashed = self.sha256.as_deref().and_then(|hash| api_key::parse_hash(hash).ok());
+        let Some(hash) = hashed.or(self.key.as_deref().map(api_key::hash)) else { return false };
+        let mut visible = self.name.iter().chain(&self.tenant).chain(self.scopes.iter().flatten());
+        visible.any(|text| api_key::hash(text) == hash)
+    }
 }
 
 /// Whether a line of `text` is, or ends with, a secret that `body` imports.
@@ -79,11 +91,15 @@ fn repeats_imported_secret(body: &[u8], text: &str) -> bool {
     let hashes: BTreeSet<[u8; 32]> = hashes.map(|hash| hash.0).collect();
 
     // Another gateway may have a consumer `demo` with the key `demo`, which a migration must keep.
-    let whole = text.lines().filter(|line| !request.migrate || line.len() >= DISTINCT_BYTES_MIN);
+    if !request.migrate && request.keys.iter().chain([&request]).any(ImportedSecrets::shows_own_secret) {
+        return true;
+    }
+
+    // A short secret may equal the name or the tenant of another key by chance.
     let suffixes = text.lines().flat_map(|line| {
         line.match_indices(['-', '_', ':']).take(PREFIX_PARTS_MAX).map(move |(at, _)| &line[at + 1..])
     });
-    let mut candidates = whole.chain(suffixes.filter(|suffix| suffix.len() >= DISTINCT_BYTES_MIN));
+    let mut candidates = text.lines().chain(suffixes).filter(|it| it.len() >= DISTINCT_BYTES_MIN);
     candidates.any(|candidate| hashes.contains(&api_key::hash(candidate).0))
 }
 

@@ -16,6 +16,7 @@ use world::UnixMs;
 
 use super::key_file::{self, KeyFile, KeyFileError};
 use super::room::{self, NoRoom};
+use super::scopes;
 use crate::command::batches;
 use crate::command::client::{
     self, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_value, report_unconfirmed,
@@ -51,14 +52,14 @@ pub(super) async fn run(
     dry_run: bool,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
-    let KeyFile { keys, warnings } = key_file::parse(&input.text)
+    let KeyFile { mut keys, warnings } = key_file::parse(&input.text)
         .map_err(|source| ImportFailure::File { name: input.name.clone(), source })?;
     print_warnings(&warnings);
     print_warnings(keys_without_tenant(&keys).as_slice());
     print_warnings(expired_keys(&keys, gateway_io::os::real().clock.wall()).as_slice());
-    if keys.iter().any(|key| key.scopes.is_empty())
-        && let Some(active) = active_configuration(admin).await
-    {
+    if keys.iter().any(|key| key.scopes.is_empty() || key.scopes.iter().any(|it| scopes::may_be_list(it))) {
+        let active = active_configuration(admin).await.unwrap_or_default();
+        scopes::split_lists(&mut keys, &active);
         print_warnings(keys_without_scopes(&keys, &active).as_slice());
     }
 
@@ -84,7 +85,7 @@ fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
     ))
 }
 
-/// Only a warning depends on the result, so a failure does not stop the import.
+/// A cluster may have no configuration yet, so a failure does not stop the import.
 async fn active_configuration(admin: AdminArgs) -> Option<GatewayConfiguration> {
     let call = GET_CONFIG.with_query(&RevisionQuery::default());
     let reply = client::send(admin.address, &call, READ_TIMEOUT).await.ok()?;

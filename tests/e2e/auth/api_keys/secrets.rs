@@ -155,7 +155,8 @@ fn an_imported_secret_in_its_own_name_or_after_a_prefix_is_not_recorded() {
     let send = |method, body: Value| {
         request(cluster.nodes[0].admin, method, "/v1/keys", &[], &body.to_string()).expect("it runs")
     };
-    let sha256 = auth::api_key::hash(IMPORTED).0.map(|byte| format!("{byte:02x}")).concat();
+    let hash_of = |secret| auth::api_key::hash(secret).0.map(|byte| format!("{byte:02x}")).concat();
+    let sha256 = hash_of(IMPORTED);
 
     for (method, body) in [
         ("POST", json!({"name": IMPORTED, "key": IMPORTED})),
@@ -166,7 +167,14 @@ fn an_imported_secret_in_its_own_name_or_after_a_prefix_is_not_recorded() {
         let response = send(method, body);
         assert!(response.body.contains("the secret that it imports"), "{response:?}");
     }
+    assert_eq!(send("POST", json!({"name": "demo", "key": "demo"})).status, 422);
     assert_eq!(send("POST", json!({"name": "demo", "key": "demo", "migrate": true})).status, 200);
+    let keys = json!([{"name": "b", "sha256": hash_of("test")}, {"name": "c", "tenant": "test", "sha256": hash_of("other")}]);
+    assert_eq!(
+        send("PATCH", json!({"keys": keys})).status,
+        200,
+        "a short secret may be another key's tenant"
+    );
     assert_eq!(send("POST", json!({"name": "old", "tenant": "acme", "key": IMPORTED})).status, 200);
 
     for prefix in ["key-", "old_api_key_"] {
