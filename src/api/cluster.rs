@@ -89,7 +89,7 @@ pub struct QuorumLossStatus {
     pub routes_with_own_time: u64,
     /// The number of routes.
     pub routes: u64,
-    /// The number of routes that return 503 without a quorum, because of their credentials or a quota.
+    /// The number of routes that reject all traffic without a quorum, because of their credentials or a quota.
     pub closed_routes: u64,
     /// The names of the first few of them.
     pub closed_examples: Vec<String>,

@@ -112,7 +112,7 @@ struct Connection {
 #[derive(Default)]
 struct Successor<'a> {
     opening: Option<BoxFuture<'a, Result<Connection, CallError>>>,
-    /// The open connection, and the deadline for the old one to drain.
+    /// The open connection, and when it is closed if it has not taken over.
     open: Option<(Connection, Instant)>,
     /// Until when new RPCs are held for it.
     held_until: Option<Instant>,
