@@ -66,7 +66,7 @@ class Node(bench.Node):
         self.log_file = folder / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
 
-    def launch(self, release: Release, peers: Iterable["Node"], snapshots: bool) -> None:
+    def write_file(self, release: Release, peers: Iterable["Node"], snapshots: bool = False) -> pathlib.Path:
         addresses = ", ".join(f'{peer.name}: "127.0.0.1:{peer.peer}"' for peer in peers if peer is not self)
         lines = [
             f"name: {self.name}",
@@ -86,6 +86,10 @@ class Node(bench.Node):
             lines.append("debug: {snapshot_after_entries: 8}")
         file = self.folder / f"{self.name}.yaml"
         file.write_text("\n".join(lines) + "\n")
+        return file
+
+    def launch(self, release: Release, peers: Iterable["Node"], snapshots: bool) -> None:
+        file = self.write_file(release, peers, snapshots)
         with self.log_file.open("a") as log:
             self.process = subprocess.Popen([release.binary, "run", "--config", file], cwd=self.folder, stdout=log, stderr=log)
 

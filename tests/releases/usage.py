@@ -1,14 +1,18 @@
 """Upgrades a cluster from a release with calendar quotas, and verifies that it has the same usage and credit.
 
-    python3 tests/releases/usage.py --old target/releases/quorumgate-4331b38 --new target/release/quorumgate
+    python3 tests/releases/usage.py --old target/releases/quorumgate-a9cf5237 --new target/release/quorumgate
 
 The old release counts January and a part of February, on clocks that the test moves. The new version must show the same rows, void the
 old grants, admit exactly what was left, and close February.
+
+Release 4331b38 let two periods of a tenant overlap. The `stored` scenarios start from data that it has written with `--record`.
 """
 
 import argparse
 import itertools
+import json
 import pathlib
+import secrets
 import shutil
 import signal
 import sys
@@ -47,9 +51,15 @@ GRANTS = {
     "older": ("credit", "acme", "2"),
     "newer": ("credit", "acme", "1.5"),
 }
-SCENARIOS = ["stop-log", "stop-snapshot", "kill-log", "rolling-log", "rolling-snapshot", "backup"]
+STORED = pathlib.Path(__file__).parent.parent / "data/kept/protocol-4/overlapping-periods"
+LIVE_SCENARIOS = ["stop-log", "stop-snapshot", "kill-log", "rolling-log", "rolling-snapshot", "backup"]
+SCENARIOS = [*LIVE_SCENARIOS, "stored-log", "stored-snapshot", "stored-backup"]
 
 Rows = dict[tuple[str, str, str], dict[str, Any]]
+
+
+def by_name(rows: list[dict[str, Any]]) -> Rows:
+    return {(row["quota"], row["key"]["tenant"], row["period"]): row for row in rows}
 
 
 class UsageUpgrade:
@@ -61,34 +71,80 @@ class UsageUpgrade:
         self.admin = cluster.nodes[0].call
         self.retry = Records(cluster, old.protocol, upstream).retry
         self.configuration = CONFIGURATION.replace("@PORT@", str(upstream))
+        self.has_overlap = old.protocol == 4
         self.keys: dict[str, str] = {}
         self.turns = itertools.cycle(cluster.nodes)
-        self.fillers = itertools.count()
 
     def run(self, scenario: str) -> None:
         how, _, source = scenario.partition("-")
-        self.populate(snapshots=source == "snapshot")
-        stored = self.rows()
-        if how == "rolling":
-            for node in self.cluster.leader_first():
-                self.cluster.stop(nodes=[node])
-                self.cluster.start(self.new, [node])
-                self.expect_rows(stored)
-        elif how == "backup":
-            self.restore_backup()
+        is_restored = "backup" in scenario
+        if how == "stored":
+            stored = self.open_stored(source)
         else:
-            self.cluster.stop(signal.SIGKILL if how == "kill" else signal.SIGTERM)
-            self.cluster.start(self.new)
+            self.populate(snapshots=source == "snapshot")
+            stored = self.rows()
+            self.upgrade(how, stored)
+        for row in stored.values():
+            row["incomplete"] = is_restored and not row["final"]
+
         # The cluster rejects this key until it has switched to the new protocol.
         self.retry("POST", "/v1/document", self.configuration.replace("period: day", "period: day, notify_final: true"))
         for grant in GRANTS:
             expect(f"whether the grant {grant} is a repeat", self.grant(grant)["repeated"], True)
         expect("whether the reset is a repeat", self.reset()["repeated"], True)
         self.expect_rows(stored)
-        for name, row in self.rows().items():
-            expect(f"whether {name} is incomplete", row["incomplete"], how == "backup" and not row["final"])
         self.void_and_spend()
         self.close_february(stored)
+
+    def upgrade(self, how: str, stored: Rows) -> None:
+        if how == "rolling":
+            for node in self.cluster.leader_first():
+                self.cluster.stop(nodes=[node])
+                self.cluster.start(self.new, [node])
+                self.expect_rows(stored)
+        elif how == "backup":
+            file = self.cluster.nodes[0].folder / "old.backup"
+            self.back_up(file)
+            self.cluster.stop()
+            self.restore(file)
+        else:
+            self.cluster.stop(signal.SIGKILL if how == "kill" else signal.SIGTERM)
+            self.cluster.start(self.new)
+
+    def record(self, source: str) -> None:
+        """Stores the data directory of a single node, its backup, its API keys and its rows."""
+        self.populate(snapshots=source == "snapshot")
+        folder = STORED / source
+        folder.mkdir(parents=True)
+        recorded = {"keys": self.keys, "rows": list(self.rows().values())}
+        (folder / "recorded.json").write_text(json.dumps(recorded, indent=1) + "\n")
+        if source == "log":
+            self.back_up(folder / "cluster.backup")
+        self.cluster.stop()
+        shutil.copytree(self.cluster.nodes[0].data, folder / "data", ignore=shutil.ignore_patterns("lock"))
+
+    def open_stored(self, source: str) -> Rows:
+        folder = STORED / ("log" if source == "backup" else source)
+        recorded = json.loads((folder / "recorded.json").read_text())
+        self.keys = recorded["keys"]
+        self.has_overlap = True
+        self.clock.set("2026-02-10T13:00:00Z")
+
+        if source == "backup":
+            self.restore(folder / "cluster.backup")
+        else:
+            shutil.copytree(folder / "data", self.cluster.nodes[0].data)
+            self.cluster.start(self.new)
+        return by_name(recorded["rows"])
+
+    def moved_rows(self, later: int) -> Rows:
+        """The rows of the tenant that made 2 requests before its anchor moved, and `later` after that."""
+        if self.has_overlap:
+            return {("monthly", "moved", "2026-02-01"): {"used": "2"}, ("monthly", "moved", "2026-02-05"): {"used": str(later)}}
+        return {("monthly", "moved", "2026-02-01"): {"used": str(2 + later)}}
+
+    def left_of_moved(self) -> int:
+        return 9 if self.has_overlap else 7
 
     def populate(self, snapshots: bool) -> None:
         self.cluster.launch(self.old, snapshots=snapshots)
@@ -108,7 +164,6 @@ class UsageUpgrade:
         self.spend({("monthly", "acme"): 22, ("monthly", "anchored"): 6, ("monthly", "moved"): 2, ("trial", "acme"): 5})
         self.wait_for_bill(("monthly", "anchored", "2026-01-31"), 6)
         self.reset()
-        # In the old release, this starts a period that overlaps the first.
         self.admin("POST", "/v1/tenants", {"tenants": {"moved": TENANTS["moved"] | {"billing_anchor": "2026-01-05"}}})
         self.spend({("monthly", "moved"): 3, ("monthly", "anchored"): 1})
         # A node that stops reports its usage and returns its leases, so the rows no longer change, even in a crash.
@@ -117,15 +172,14 @@ class UsageUpgrade:
             self.cluster.start(self.old, [node], snapshots)
         if snapshots:
             self.force_snapshots()
-        expect("the nodes with a snapshot", [bool(node.snapshot_written_ns()) for node in self.cluster.nodes], [snapshots] * 3)
+        expect("whether the nodes have a snapshot", {bool(node.snapshot_written_ns()) for node in self.cluster.nodes}, {snapshots})
         self.expect_rows(
             {
                 ("monthly", "acme", "2026-01-01"): {"used": "23", "granted": "5", "final": True},
                 ("monthly", "acme", "2026-02-01"): {"used": "22", "remaining": "5", "final": False},
                 ("monthly", "anchored", "2025-12-31"): {"used": "4", "final": True},
                 ("monthly", "anchored", "2026-01-31"): {"used": "7", "remaining": "9"},
-                ("monthly", "moved", "2026-02-01"): {"used": "2"},
-                ("monthly", "moved", "2026-02-05"): {"used": "3", "remaining": "9"},
+                **self.moved_rows(3),
                 ("trial", "acme", "2026-01-01"): {"shadow": True, "final": True},
                 ("trial", "acme", "2026-02-01"): {"shadow": True},
                 ("credit", "acme", "never"): {"used": "0.75", "remaining": "2.75"},
@@ -139,19 +193,20 @@ class UsageUpgrade:
             before = [node.snapshot_written_ns() for node in self.cluster.nodes]
 
             def fill_log(before: list[int | None] = before) -> bool:
-                self.admin("POST", "/v1/keys", {"name": f"filler-{next(self.fillers)}"})
+                self.admin("POST", "/v1/keys", {"name": f"filler-{secrets.token_hex(8)}"})
                 return all(node.snapshot_written_ns() != written_ns for node, written_ns in zip(self.cluster.nodes, before, strict=True))
 
             until("a snapshot on every node", fill_log)
 
-    def restore_backup(self) -> None:
+    def back_up(self, file: pathlib.Path) -> None:
+        bench.run([self.old.binary, "cluster", "backup", file, "--admin", f"127.0.0.1:{self.cluster.nodes[0].admin}"])
+
+    def restore(self, file: pathlib.Path) -> None:
         first = self.cluster.nodes[0]
-        file = first.folder / "old.backup"
-        bench.run([self.old.binary, "cluster", "backup", file, "--admin", f"127.0.0.1:{first.admin}"])
-        self.cluster.stop()
         for node in self.cluster.nodes:
-            shutil.rmtree(node.data)
-        bench.run([self.new.binary, "cluster", "restore", file, "--config", first.folder / f"{first.name}.yaml"])
+            shutil.rmtree(node.data, ignore_errors=True)
+        node_file = first.write_file(self.new, self.cluster.nodes)
+        bench.run([self.new.binary, "cluster", "restore", file, "--config", node_file])
         self.cluster.start(self.new)
 
     def void_and_spend(self) -> None:
@@ -160,7 +215,7 @@ class UsageUpgrade:
         for _ in range(2):
             expect("the voided credit", self.admin("POST", "/v1/quotas/credit/void", {"id": "older"})["amount"], "1.25")
             expect("whether the voided grant is a repeat", self.grant("older")["repeated"], True)
-        left = {("credit", "acme"): 6, ("monthly", "acme"): 5, ("monthly", "anchored"): 9, ("monthly", "moved"): 9}
+        left = {("credit", "acme"): 6, ("monthly", "acme"): 5, ("monthly", "anchored"): 9, ("monthly", "moved"): self.left_of_moved()}
         self.spend(left | {("trial", "acme"): 2})
         self.spend(dict.fromkeys(left, len(self.cluster.nodes)), 429)
 
@@ -172,8 +227,7 @@ class UsageUpgrade:
             | {
                 ("monthly", "acme", "2026-02-01"): {"used": "27", "overage": "0", "plan": "gold"},
                 ("monthly", "anchored", "2026-01-31"): {"used": "16", "overage": "0", "period_end": "2026-02-27T23:00:00Z"},
-                ("monthly", "moved", "2026-02-01"): {"used": "2"},
-                ("monthly", "moved", "2026-02-05"): {"used": "12"},
+                **self.moved_rows(3 + self.left_of_moved()),
                 ("trial", "acme", "2026-02-01"): {"used": "3", "overage": "4", "shadow": True},
                 ("credit", "acme", "never"): {"used": "2.25", "remaining": "0"},
             }
@@ -218,7 +272,7 @@ class UsageUpgrade:
             page = self.cluster.nodes[node].call("GET", "/v1/usage?period=all")
             return page["quorum"] and page
 
-        return {(row["quota"], row["key"]["tenant"], row["period"]): row for row in until("a quorum", confirmed)["usage"]}
+        return by_name(until("a quorum", confirmed)["usage"])
 
     def expect_rows(self, expected: Rows) -> None:
         """Every node has exactly these rows, with at least these fields."""
@@ -231,7 +285,7 @@ class UsageUpgrade:
 
 def passes(scenario: str, old: Release, new: Release, upstream: int) -> bool:
     with wall_clock(JANUARY) as clock, tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(pathlib.Path(folder), 3, old)
+        cluster = Cluster(pathlib.Path(folder), 3 if scenario in LIVE_SCENARIOS else 1, old)
         try:
             UsageUpgrade(cluster, clock, old, new, upstream).run(scenario)
         except Exception:  # noqa: BLE001 - the remaining scenarios still run
@@ -244,13 +298,29 @@ def passes(scenario: str, old: Release, new: Release, upstream: int) -> bool:
     return True
 
 
+def record(old: Release, upstream: int) -> None:
+    for source in ["log", "snapshot"]:
+        with wall_clock(JANUARY) as clock, tempfile.TemporaryDirectory() as folder:
+            cluster = Cluster(pathlib.Path(folder), 1, old)
+            try:
+                UsageUpgrade(cluster, clock, old, old, upstream).record(source)
+            finally:
+                cluster.stop(signal.SIGKILL)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--old", required=True, type=Release.of, metavar="BINARY")
-    parser.add_argument("--new", required=True, type=Release.of, metavar="BINARY")
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("--new", type=Release.of, metavar="BINARY")
+    action.add_argument("--record", action="store_true", help="write the data of the stored scenarios")
     parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=SCENARIOS)
     options = parser.parse_args()
     upstream = Upstream().server_address[1]
+    if options.record:
+        record(options.old, upstream)
+        return 0
+
     failed = 0
     for scenario in options.only:
         started = time.monotonic()
