@@ -75,6 +75,9 @@ const FORM_MS_MAX: u64 = 30_000;
 const FORM_MS_PER_KEY: u64 = 50;
 /// After the last fault, every node is ready within this time.
 const CONVERGE_MS_MAX: u64 = 20_000;
+/// An empty clone is admitted if the original is down at that moment. Once the clone is gone, the leader
+/// waits this long for progress before it abandons the join.
+const STALLED_JOIN_MS: u64 = 60_000;
 /// The default of `limits.drain_timeout`.
 pub const DRAIN_TIMEOUT_MS: u64 = 30_000;
 /// How often to recompute which nodes can reach a majority.
@@ -238,10 +241,12 @@ impl SimulatedCluster {
 
         let traffic_ends = self.now + self.plan.for_ms * MS_NS;
         let settle_ms = if self.plan.faults.is_empty() { 0 } else { SETTLE_MS };
+        let has_empty_clone =
+            self.plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::EmptyClone { .. }));
         self.start_clients();
         self.run_faults(&mut each)?;
 
-        self.wait_for_recovery(&mut each)?;
+        self.wait_for_recovery(if has_empty_clone { STALLED_JOIN_MS } else { 0 }, &mut each)?;
         let settled = self.now + settle_ms * MS_NS;
 
         self.finish_traffic(traffic_ends, &mut each)?;
@@ -309,13 +314,14 @@ impl SimulatedCluster {
     /// Waits until the operator has seen every node ready and in agreement.
     fn wait_for_recovery(
         &mut self,
+        stalled_join_ms: u64,
         each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
     ) -> Result<(), Aborted> {
         let removal_ms = if self.operator.fleet.hosts.is_empty() { 0 } else { non_voters::REMOVAL_MS };
         // A node that stops waits for its responses.
         let logged_ms = self.plan.setup.longest_logged_response_ms();
         let drain_ms = self.plan.setup.drain_delay_ms + if logged_ms > 0 { DRAIN_TIMEOUT_MS } else { 0 };
-        let deadline = self.now + (CONVERGE_MS_MAX + removal_ms + drain_ms) * MS_NS;
+        let deadline = self.now + (CONVERGE_MS_MAX + removal_ms + drain_ms + stalled_join_ms) * MS_NS;
 
         let converged = self.operator.converged.clone();
         while !(converged.load(Ordering::Relaxed) && self.operator.recovered.load(Ordering::Relaxed)) {
