@@ -10,6 +10,7 @@ mod linger;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod wake_flag;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use self::backlog::{Backlog, NewStream};
 use self::frames::Frames;
 use self::linger::Lingering;
 use self::streams::Running;
+use self::wake_flag::WakeFlag;
 use super::connection::{CloseReason, Drain};
 use super::timeouts::TimeoutKind;
 use crate::http2_ping::Pings;
@@ -80,13 +82,16 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     let mut lingering = Lingering::default();
     let mut backlog = Backlog::default();
     let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
+    let h2_woken = WakeFlag::new();
     poll_fn(|cx| {
+        let mut h2_has_work = h2_woken.take(cx);
         if drain.is_requested(cx) && idle.begin_closing() {
             connection.graceful_shutdown();
+            h2_has_work = true;
         }
 
         loop {
-            while let Poll::Ready(next) = connection.poll_accept(cx) {
+            while h2_has_work && let Poll::Ready(next) = connection.poll_accept(&mut h2_woken.context()) {
                 let stream = match next {
                     Some(Ok((request, respond))) => {
                         let request =
@@ -111,12 +116,15 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                     start(&mut running, stream);
                 }
             }
+            // The loop repeats only after a command to h2.
+            h2_has_work = true;
+
             while let Some(stream) = backlog.pop(&gateway.pacer, cx) {
                 start(&mut running, stream);
             }
 
             running.poll(cx, |discard| lingering.add(discard, limits));
-            if let Poll::Ready(resized) = windows.poll_resize(cx) {
+            if let Poll::Ready(resized) = windows.poll_resize(&h2_woken.context()) {
                 match resized {
                     Ok(bytes) => connection.set_target_window_size(bytes),
                     Err(reason) => connection.abrupt_shutdown(reason),
