@@ -34,7 +34,8 @@ WORKLOADS = workloads.WORKLOADS | {
     "readme-idle-keys": workloads.WORKLOADS["readme"],
 }
 RULE_OVERHEAD_MAX = 1.05
-# These run on a node of their own, so that the others have the same configuration as a baseline without expressions.
+# Each runs on a node of its own, because a second route with traffic adds about 200 instructions to the lookups of the statistics.
+# The other workloads then also have the same configuration as a baseline without expressions.
 RULE_WORKLOADS = {name: Workload(f"/{name}/{tenant(0)}/export", tenants=1) for name in ["any-org", "own-org"]}
 RULE_ROUTES = """\
   - {name: any-org, match: {path: {template: "/any-org/{org}/export"}}, upstream: service, access: {issuers: [dev]}}
@@ -59,8 +60,9 @@ def measure(binary, names, connection_count, folder):
     for access_log in (False, True):
         if group := [name for name in names if name in WORKLOADS and WORKLOADS[name].access_log == access_log]:
             counts |= measure_node(binary, group, connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), access_log)
-    if (group := [name for name in names if name in RULE_WORKLOADS]) and has_expressions(binary):
-        counts |= measure_node(binary, group, connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), False)
+    for name in names:
+        if name in RULE_WORKLOADS and has_expressions(binary):
+            counts |= measure_node(binary, [name], connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), False)
     return counts
 
 
