@@ -12,6 +12,7 @@ use message::deadline::Deadline;
 use message::failure_cause::Cause;
 use telemetry::exchange::{Attempts, Exchange, Handover};
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 use world::Clock;
 
@@ -115,6 +116,7 @@ impl AttemptContext<'_> {
         }
 
         let SentRequest { connection, since, claim } = sent;
+        let Some(permit) = connection.witness_permit() else { return };
         let has_deadline = self.client.deadline.is_some();
         let Some(claim) = claim.or_else(|| self.claim_witness(connection.address(), has_deadline)) else {
             return;
@@ -122,7 +124,8 @@ impl AttemptContext<'_> {
         let uploaded_at = since + self.end.waits().total(Instant::now());
         let deadline = Deadline::after(uploaded_at, self.route_timeout());
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(observe_witness(connection, claim, deadline, Arc::clone(self.pool.clock())));
+            let clock = Arc::clone(self.pool.clock());
+            runtime.spawn(observe_witness(connection, permit, claim, deadline, clock));
         }
     }
 
@@ -170,6 +173,7 @@ impl AttemptContext<'_> {
 /// Keeps a request open until it has shown whether the endpoint hangs, or another response has.
 async fn observe_witness(
     mut connection: Box<PooledConnection>,
+    _permit: OwnedSemaphorePermit,
     claim: Box<WitnessClaim>,
     deadline: Deadline,
     clock: Arc<dyn Clock>,

@@ -30,6 +30,7 @@ use http::HeaderMap;
 use message::flow_control::WindowBudget;
 use message::rejection::Rejection;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use world::capacity::{Owner, Usage};
 use world::{BootNs, World};
@@ -124,6 +125,8 @@ struct Group {
     /// One permit per request in flight, except those that count against `long_lived`.
     permits: FairSemaphore<Owner>,
     queue: Arc<PermitQueue>,
+    /// One permit per abandoned request that is kept open. Half of `permits` remain for clients that wait.
+    witnesses: Arc<Semaphore>,
     long_lived: LongLivedLimit,
     /// Shared by all groups of the worker.
     large_reads: Option<FairSemaphore<Owner>>,
@@ -148,6 +151,10 @@ impl Group {
         let (permits, queue) = match &strict {
             Some(strict) if own_limit.is_some() => (strict.permits.clone(), strict.queue.clone()),
             _ => limits::permits(&upstream, connections_max),
+        };
+        let witnesses = match &strict {
+            Some(strict) if own_limit.is_some() => strict.witnesses.clone(),
+            _ => Arc::new(Semaphore::new(permits.available_permits() / 2)),
         };
         let long_lived = match &strict {
             Some(strict) => strict.long_lived.clone(),
@@ -182,6 +189,7 @@ impl Group {
             is_used: AtomicBool::new(true),
             permits,
             queue,
+            witnesses,
             idle: Mutex::default(),
             survives_streams: AtomicBool::new(false),
         }

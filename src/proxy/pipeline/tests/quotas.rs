@@ -91,11 +91,12 @@ impl Fixture {
         .await
     }
 
-    /// The configuration gets the upstreams `blue` and `dead`, and the issuer `dev`. Two requests per owner
-    /// can be detached.
+    /// The configuration gets the upstreams `blue`, `single` and `dead`, and the issuer `dev`. Two requests
+    /// per owner can be detached.
     async fn start(configuration: &str, script: Script) -> Self {
         let text = format!(
             "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, \
+             single: {{endpoints: \"http://blue.test\", connections_max: 1}}, \
              dead: {{endpoints: \"http://dead.test:1\"}}}}\n\
              issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, \
              secret: {{file: s}}}}]}}}}\n\

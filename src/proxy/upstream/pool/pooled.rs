@@ -17,6 +17,7 @@ use message::rejection::{Rejection, UpstreamLimit};
 use message::stopwatch::Stopwatch;
 use message::upload::Upload;
 use telemetry::exchange::Attempts;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use world::Stream;
 use world::capacity::Owner;
@@ -178,6 +179,11 @@ impl PooledConnection {
             });
         }
         Ok(())
+    }
+
+    /// The permission to keep this request open without its client. `None`: the pool needs the connection.
+    pub fn witness_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.group.witnesses).try_acquire_owned().ok()
     }
 
     /// The client gave up before the response.

@@ -124,6 +124,18 @@ async fn a_request_that_hangs_alone_does_not_make_others_free() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_abandoned_request_does_not_hold_the_only_connection() {
+    let script: Script = |connection, _| match connection {
+        0 => UpstreamAction::RespondAfter(WEEK, OK),
+        _ => UpstreamAction::Respond(OK),
+    };
+    let fixture = Fixture::public(MONTHLY, &format!("upstream: single, {FIXED}"), script).await;
+    fixture.outcome(&with_deadline("2S")).await;
+
+    assert_eq!(fixture.outcome(GET).await, "200");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_hang_is_evidence_only_for_its_own_operation() {
     // The long poll hangs, and the other requests would take 3 s.
     let script: Script = |connection, _| match connection {
