@@ -17,7 +17,7 @@ use config::ids::{BadName, IssuerName, TenantId};
 use config::redaction::REDACTED;
 use config::units::{BadUnit, UnixS};
 use control::clocks::TimeRange;
-use state::keyring::{KeyringChange, RevocationScope, RevocationTarget};
+use state::keyring::{Keyring, KeyringChange, RevocationScope, RevocationTarget};
 use world::UnixMs;
 
 use super::extract::{JsonBody, later, optional_duration};
@@ -64,17 +64,24 @@ pub async fn revoke(
     JsonBody(request): JsonBody<RevokeRequest>,
 ) -> Result<Json<RevokeResponse>, AdminRejection> {
     let view = admin.replica.view();
-    let (change, response) =
-        match secret::in_request(&view.keyring, &request).map_err(AdminRejection::invalid)? {
-            Some(secret) => secret::prepare(&view, secret, admin.world.clock.wall())?,
-            None => {
-                let document = view.configuration.clone().unwrap_or_default();
-                let now = time::now(&admin).await?;
-                let change = to_change(&document, now, &request).map_err(AdminRejection::invalid)?;
-                let response = find_effects(&admin, document, change.clone()).await?;
-                (change, RevokeResponse { at_ms: Some(now.latest.0), ..response })
-            }
+    let undone = undone_token(&view.keyring, &request);
+    let secret = match undone {
+        Some(_) => None,
+        None => secret::in_request(&view.keyring, &request).map_err(AdminRejection::invalid)?,
+    };
+
+    let (change, response) = if let Some(secret) = secret {
+        secret::prepare(&view, secret, admin.world.clock.wall())?
+    } else {
+        let document = view.configuration.clone().unwrap_or_default();
+        let now = time::now(&admin).await?;
+        let change = match undone {
+            Some(revoked) => KeyringChange::Restore(revoked),
+            None => to_change(&document, now, &request).map_err(AdminRejection::invalid)?,
         };
+        let response = find_effects(&admin, document, change.clone()).await?;
+        (change, RevokeResponse { at_ms: Some(now.latest.0), ..response })
+    };
 
     // This future is dropped if the client disconnects, which must not leave a tenant partly revoked.
     let unconfirmed = match tokio::spawn(commit(Arc::clone(&admin), change)).await {
@@ -85,6 +92,19 @@ pub async fn revoke(
     };
     let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
     Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
+}
+
+/// The stored revocation of a token that the request undoes. Its ID is compared as it is, because nodes before
+/// protocol 11 store a secret or a whole JWT like any other ID.
+fn undone_token(keyring: &Keyring, request: &RevokeRequest) -> Option<RevocationTarget> {
+    let RevokeRequest { undo: true, token: Some(id), tenant: None, subject: None, secret: None, .. } =
+        request
+    else {
+        return None;
+    };
+    let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose().ok()?;
+    let revoked = RevocationTarget { issuer, scope: RevocationScope::Token(id.clone()) };
+    keyring.revocations().any(|(stored, ..)| *stored == revoked).then_some(revoked)
 }
 
 /// Only a large tenant needs a blocking thread, so no other revocation waits for a slot.

@@ -11,7 +11,7 @@ use world::Rng;
 use super::identity::{Identity, Validity, Verified};
 
 /// Lets users and secret scanners recognize a key.
-pub(crate) const PREFIX: &str = "qg_";
+pub const PREFIX: &str = "qg_";
 /// 32 characters, so each encodes 5 bits.
 pub(crate) const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const RANDOM_CHARS: usize = 40;

@@ -13,7 +13,7 @@ use super::api_key::{self, ALPHABET, PREFIX};
 /// Fewer than a generated secret has, because one that was cut off still reveals the rest.
 const GENERATED_CHARS_MIN: usize = 32;
 /// A shorter imported secret may equal an ordinary word.
-const IMPORTED_BYTES_MIN: usize = 16;
+pub const IMPORTED_BYTES_MIN: usize = 16;
 
 /// The parts of `text` that have the form of a generated secret.
 pub fn generated(text: &str) -> impl Iterator<Item = &str> {
@@ -22,6 +22,12 @@ pub fn generated(text: &str) -> impl Iterator<Item = &str> {
         let random = text[end..].bytes().take_while(|byte| ALPHABET.contains(byte)).count();
         (random >= GENERATED_CHARS_MIN).then(|| &text[start..end + random])
     })
+}
+
+/// Whether `value` may be a generated secret with a typing error. An ID such as `qg_order-17` is none.
+pub fn resembles_generated(value: &str) -> bool {
+    let random = value.strip_prefix(PREFIX).unwrap_or_default();
+    random.bytes().take_while(u8::is_ascii_alphanumeric).count() >= GENERATED_CHARS_MIN
 }
 
 /// All secrets in `text`.
@@ -55,7 +61,7 @@ pub fn in_credential<'t>(keyring: &Keyring, value: &'t str) -> Option<&'t str> {
     if is_known(keyring, value) {
         return Some(value);
     }
-    find(keyring, value).pop_first().or_else(|| api_key::has_prefix(value).then_some(value))
+    find(keyring, value).pop_first().or_else(|| resembles_generated(value).then_some(value))
 }
 
 /// `text` without its secrets.

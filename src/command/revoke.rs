@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use api::revocations::{REVOKE, RevokeRequest, RevokeResponse, StaleRoute};
 use api::{Matched, MatchedKind};
-use auth::api_key;
+use auth::{api_key, secret_scan};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gateway_io::note;
@@ -114,8 +114,8 @@ impl Revoke {
             } else {
                 request.token = Some(token_id(&text)?);
             }
-        } else {
-            request.secret = request.token.take_if(|token| api_key::has_prefix(token.trim()));
+        } else if !undo {
+            request.secret = request.token.take_if(|token| secret_scan::resembles_generated(token.trim()));
         }
         Ok(request)
     }

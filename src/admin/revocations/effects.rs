@@ -1,6 +1,7 @@
 //! What a revocation of tokens, or its removal, matches in the cluster. Pure.
 
 use api::revocations::RevokeResponse;
+use auth::api_key;
 use config::gateway::GatewayConfiguration;
 use config::ids::{KeyName, TenantId};
 use state::keyring::{ApiKey, Keyring, KeyringChange, RevocationScope, RevocationTarget};
@@ -41,6 +42,15 @@ fn of_revocation(
         warnings.push(format!(
             "This does not revoke API key {id}. To stop that key, run `quorumgate key delete {id}`."
         ));
+    }
+    if let RevocationScope::Token(id) = &revoked.scope
+        && api_key::has_prefix(id.trim())
+    {
+        warnings.push(
+            "This begins like the secret of an API key, but no key has it, so NO key was revoked. If you meant \
+             a key, check that its secret is complete."
+                .to_owned(),
+        );
     }
     if matches!(revoked.scope, RevocationScope::Token(_)) && document.issuers.is_empty() {
         warnings.push(

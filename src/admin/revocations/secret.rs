@@ -19,6 +19,9 @@ pub(super) fn in_request<'r>(
     request: &'r RevokeRequest,
 ) -> Result<Option<&'r str>, InvalidRevocation> {
     let as_token = request.token.as_deref().and_then(|token| secret_scan::in_credential(keyring, token));
+    // An issuer's token ID, such as `1001`, may equal a short imported secret by chance.
+    let as_token =
+        as_token.filter(|secret| request.issuer.is_none() || secret.len() >= secret_scan::IMPORTED_BYTES_MIN);
     let Some(secret) = request.secret.as_deref().or(as_token) else { return Ok(None) };
 
     let targets = [&request.tenant, &request.subject, &request.token, &request.secret];

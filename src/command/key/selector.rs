@@ -1,13 +1,13 @@
 //! Selects an API key by its name or by its secret. A secret is only ever sent in a request body.
 
 use api::Reply;
-use api::keys::{FIND_KEY, FindKeyRequest, KeyFound};
-use auth::secret_scan;
+use api::keys::{FIND_KEY, FindKeyRequest, KeyFound, KeyQuery};
+use auth::{api_key, secret_scan};
 use config::ids::KeyName;
 use gateway_io::note;
 use http::StatusCode;
 
-use super::{older_node, read_secret};
+use super::{fetch, older_node, read_secret};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};
 
@@ -36,6 +36,10 @@ impl KeySelector {
             return Ok(self.name);
         }
 
+        if is_misnamed_key(admin, &self.name).await? {
+            return Ok(self.name);
+        }
+
         match find(admin, self.name).await {
             Ok(Reply { value: KeyFound { key, is_previous_secret }, .. }) => {
                 let which = if is_previous_secret { "previous secret" } else { "secret" };
@@ -48,6 +52,15 @@ impl KeySelector {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Whether a key has this name, which contains a generated secret. Nodes before protocol 11 accept such names.
+async fn is_misnamed_key(admin: AdminArgs, name: &str) -> Result<bool, CommandError> {
+    let Some((before, _)) = name.split_once(api_key::PREFIX).filter(|_| KeyName::parse(name).is_ok()) else {
+        return Ok(false);
+    };
+    let query = KeyQuery { prefix: Some(format!("{before}{}", api_key::PREFIX)), ..KeyQuery::default() };
+    Ok(fetch(admin, query).await?.iter().any(|key| key.name == name))
 }
 
 pub(super) async fn find(admin: AdminArgs, secret: String) -> Result<Reply<KeyFound>, CommandError> {

@@ -56,6 +56,25 @@ fn a_rotation_without_overlap_ends_a_running_overlap() {
 }
 
 #[test]
+fn a_token_id_that_resembles_a_secret_revokes_no_key() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let key = r#"{"name": "old", "tenant": "acme", "scopes": ["read"], "key": "1001", "migrate": true}"#;
+    assert_eq!(request(cluster.nodes[0].admin, "POST", "/v1/keys", &[], key).expect("it runs").status, 200);
+
+    let (code, _, warning) = command(&cluster, 0, &["revoke", "--token", "qg_order-17"]);
+    assert!(code == Some(0) && warning.contains("NO key was revoked"), "{warning}");
+    assert!(cluster.admin(0, "/v1/revocations").body.contains("qg_order-17"));
+    assert_eq!(command(&cluster, 0, &["revoke", "--token", "qg_order-17", "--undo"]).0, Some(0));
+    assert!(!cluster.admin(0, "/v1/revocations").body.contains("qg_order-17"));
+
+    let mistyped = format!("qg_{}", "aO".repeat(20));
+    assert!(command(&cluster, 0, &["revoke", "--token", &mistyped]).2.contains("No API key has this secret"));
+
+    assert_eq!(command(&cluster, 0, &["revoke", "--issuer", "dev", "--token", "1001"]).0, Some(0));
+    assert_eq!(with_key(&cluster, 0, "/shop", "1001").status, 200);
+}
+
+#[test]
 fn revoked_credentials_are_rejected_on_every_node() {
     support::retry_on_stall(revoke);
 }
