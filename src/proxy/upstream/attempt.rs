@@ -142,7 +142,7 @@ impl<'t> AttemptContext<'t> {
         if self.outgoing.deadline.is_none() && body.is_empty() {
             deadline = Some(self.response_deadline(begun));
         }
-        let claim = self.witness_without_deadline(connection.address());
+        let claim = self.witness_without_deadline(&connection);
         self.start(&mut connection, body, claim.is_some(), begun, attempts)?;
 
         // If this future is dropped, the guard records that the client gave up.

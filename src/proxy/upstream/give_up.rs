@@ -89,6 +89,7 @@ pub(super) struct WitnessClaim {
     address: Arc<Address>,
     operation: Operation,
     witness: Witness,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for WitnessClaim {
@@ -101,11 +102,14 @@ impl AttemptContext<'_> {
     /// A service that knows the client's deadline cancels the request then, which shows nothing. So an
     /// endpoint that may hang gets one request at a time without that deadline.
     #[inline]
-    pub(super) fn witness_without_deadline(&self, address: &Arc<Address>) -> Option<Box<WitnessClaim>> {
+    pub(super) fn witness_without_deadline(
+        &self,
+        connection: &PooledConnection,
+    ) -> Option<Box<WitnessClaim>> {
         let ClientTerms { deadline: Some(_), follow_up: FollowUp::CheckForHang(_), .. } = self.client else {
             return None;
         };
-        self.claim_witness(address, false)
+        self.claim_witness(connection, false)
     }
 
     /// The client has given up on a request that is still open.
@@ -116,16 +120,14 @@ impl AttemptContext<'_> {
         }
 
         let SentRequest { connection, since, claim } = sent;
-        let Some(permit) = connection.witness_permit() else { return };
         let has_deadline = self.client.deadline.is_some();
-        let Some(claim) = claim.or_else(|| self.claim_witness(connection.address(), has_deadline)) else {
+        let Some(claim) = claim.or_else(|| self.claim_witness(&connection, has_deadline)) else {
             return;
         };
         let uploaded_at = since + self.end.waits().total(Instant::now());
         let deadline = Deadline::after(uploaded_at, self.route_timeout());
         if let Ok(runtime) = Handle::try_current() {
-            let clock = Arc::clone(self.pool.clock());
-            runtime.spawn(observe_witness(connection, permit, claim, deadline, clock));
+            runtime.spawn(observe_witness(connection, claim, deadline, Arc::clone(self.pool.clock())));
         }
     }
 
@@ -162,23 +164,26 @@ impl AttemptContext<'_> {
         may_hang
     }
 
-    fn claim_witness(&self, address: &Arc<Address>, has_deadline: bool) -> Option<Box<WitnessClaim>> {
+    fn claim_witness(&self, connection: &PooledConnection, has_deadline: bool) -> Option<Box<WitnessClaim>> {
+        let address = connection.address();
+        let permit = connection.witness_permit()?;
         let operation = Operation::of(self.head.request);
         let witness = Witness { since: self.pool.now(), timeout: self.route_timeout(), has_deadline };
         let is_claimed = address.with_suspect(operation, |detector| detector.claim_witness(witness))?;
-        is_claimed.then(|| Box::new(WitnessClaim { address: Arc::clone(address), operation, witness }))
+        is_claimed.then(|| {
+            Box::new(WitnessClaim { address: Arc::clone(address), operation, witness, _permit: permit })
+        })
     }
 }
 
 /// Keeps a request open until it has shown whether the endpoint hangs, or another response has.
 async fn observe_witness(
     mut connection: Box<PooledConnection>,
-    _permit: OwnedSemaphorePermit,
     claim: Box<WitnessClaim>,
     deadline: Deadline,
     clock: Arc<dyn Clock>,
 ) {
-    let WitnessClaim { address, operation, witness } = &*claim;
+    let WitnessClaim { address, operation, witness, .. } = &*claim;
     while Instant::now() < deadline.at {
         let head = poll_fn(|cx| connection.poll_head(cx, drop));
         if let Ok(result) = timeout_at(deadline.at.min(Instant::now() + POLL_INTERVAL), head).await {
