@@ -94,8 +94,8 @@ pub async fn revoke(
     Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
 }
 
-/// The stored revocation of a token that the request undoes. Its ID is compared as it is, because nodes before
-/// protocol 11 store a secret or a whole JWT like any other ID.
+/// The stored revocation of a token that the request undoes. Its ID is compared as it is, because it may be
+/// [a credential](is_credential).
 fn undone_token(keyring: &Keyring, request: &RevokeRequest) -> Option<RevocationTarget> {
     let RevokeRequest { undo: true, token: Some(id), tenant: None, subject: None, secret: None, .. } =
         request
@@ -202,6 +202,11 @@ fn is_jwt(text: &str) -> bool {
     text.trim_start().starts_with("eyJ") && !api_key::may_be_api_key(text)
 }
 
+/// Whether a stored ID is a secret or a whole JWT. Nodes before protocol 11 store those like any other ID.
+fn is_credential(keyring: &Keyring, id: &str) -> bool {
+    is_jwt(id) || secret_scan::in_credential(keyring, id).is_some()
+}
+
 fn token_id(text: &str) -> Result<String, InvalidRevocation> {
     if !is_jwt(text) {
         return Ok(text.to_owned());
@@ -260,11 +265,7 @@ fn default_retention(
 
 pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<RevocationList> {
     let keyring = admin.replica.view().keyring.clone();
-    // Nodes before protocol 11 store a secret like any other ID.
-    let shown = |id: &str| {
-        let is_secret = is_jwt(id) || secret_scan::in_credential(&keyring, id).is_some();
-        Some(if is_secret { REDACTED } else { id }.to_owned())
-    };
+    let shown = |id: &str| Some(if is_credential(&keyring, id) { REDACTED } else { id }.to_owned());
     let info = |(RevocationTarget { issuer, scope: whose }, issued_until, kept_until): (
         &RevocationTarget,
         UnixMs,

@@ -24,10 +24,11 @@ pub fn generated(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether `value` may be a generated secret with a typing error. An ID such as `qg_order-17` is none.
+/// Whether `value` may be a generated secret with a typing error or a line break. An ID such as `qg_order-17` is none.
 pub fn resembles_generated(value: &str) -> bool {
     let random = value.strip_prefix(PREFIX).unwrap_or_default();
-    random.bytes().take_while(u8::is_ascii_alphanumeric).count() >= GENERATED_CHARS_MIN
+    let random = random.bytes().filter(|byte| !byte.is_ascii_whitespace());
+    random.take_while(u8::is_ascii_alphanumeric).count() >= GENERATED_CHARS_MIN
 }
 
 /// All secrets in `text`.

@@ -67,6 +67,11 @@ impl Revoke {
         let admin = self.admin;
         let request = self.into_request()?;
         let undo = request.undo;
+        if request.token.as_deref().is_some_and(|token| secret_scan::resembles_generated(token.trim()))
+            && undo
+        {
+            older_node::refuse_secret(admin).await?;
+        }
 
         let clock = gateway_io::os::real().clock;
         let sent_ms = clock.wall().0;
@@ -125,6 +130,9 @@ impl Revoke {
 fn confirmation(request: &RevokeRequest, response: &RevokeResponse) -> String {
     if response.unchanged {
         return "Nothing was changed.".to_owned();
+    }
+    if request.undo && request.token.is_some() && !response.warnings.is_empty() {
+        return "Removed the value from the list of revocations.".to_owned();
     }
     if request.undo {
         return "Removed the revocation. The tokens are accepted again.".to_owned();

@@ -6,9 +6,10 @@
 import argparse
 import pathlib
 import signal
+import subprocess
 import tempfile
 
-from nodes import Cluster, Release, bench, until
+from nodes import PATIENCE_S, Cluster, Release, bench, until
 from records import Records, expect
 
 CONFIGURATION = "routes: [{name: hello, match: {path: /}, access: public, respond: {status: 200}}]"
@@ -16,6 +17,12 @@ CONFIGURATION = "routes: [{name: hello, match: {path: /}, access: public, respon
 
 def check(cluster: Cluster, old: Release, new: Release) -> None:
     node = cluster.nodes[0]
+
+    def expect_message(text: str, *arguments: str) -> None:
+        command = [new.binary, *arguments, "--admin", f"127.0.0.1:{node.admin}"]
+        message = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False).stderr
+        assert text in message, message
+
     retry = Records(cluster, old.protocol, upstream=0).retry
     cluster.launch(old)
     until("the admin listener", node.metrics)
@@ -28,15 +35,17 @@ def check(cluster: Cluster, old: Release, new: Release) -> None:
     node.call("POST", "/v1/keys", {"name": secret})
     for token_id in token_ids:
         node.call("POST", "/v1/revocations", {"token": token_id})
+    expect_message("would record this secret", "revoke", "--undo", "--token", secret)
+
     cluster.stop()
     cluster.start(new)
+    until("the switch", lambda: node.call("GET", "/v1/rollout")["protocol"] == new.protocol)
 
-    admin = ["--admin", f"127.0.0.1:{node.admin}"]
-    bench.run([new.binary, "key", "delete", secret, *admin])
+    expect_message("also a secret of API key ci", "key", "delete", secret)
     expect("the remaining keys", [key["name"] for key in node.call("GET", "/v1/keys")["keys"]], ["ci"])
 
     for token_id in token_ids:
-        bench.run([new.binary, "revoke", "--undo", "--token", token_id, *admin])
+        expect_message("had not revoked that credential", "revoke", "--undo", "--token", token_id)
     expect("the remaining revocations", node.call("GET", "/v1/revocations")["revocations"], [])
 
 

@@ -7,7 +7,7 @@ use config::ids::{KeyName, TenantId};
 use state::keyring::{ApiKey, Keyring, KeyringChange, RevocationScope, RevocationTarget};
 use world::UnixMs;
 
-use super::{accepts_certificates, affected_services};
+use super::{accepts_certificates, affected_services, is_credential};
 
 const KEYS_NAMED_MAX: usize = 100;
 
@@ -43,14 +43,8 @@ fn of_revocation(
             "This does not revoke API key {id}. To stop that key, run `quorumgate key delete {id}`."
         ));
     }
-    if let RevocationScope::Token(id) = &revoked.scope
-        && api_key::has_prefix(id.trim())
-    {
-        warnings.push(
-            "This begins like the secret of an API key, but no key has it, so NO key was revoked. If you meant \
-             a key, check that its secret is complete."
-                .to_owned(),
-        );
+    if let RevocationScope::Token(id) = &revoked.scope {
+        warnings.extend(warn_of_secret(keyring, id.trim()));
     }
     if matches!(revoked.scope, RevocationScope::Token(_)) && document.issuers.is_empty() {
         warnings.push(
@@ -80,6 +74,20 @@ fn of_revocation(
     }
 }
 
+/// For a token ID that may have been meant as the secret of an API key.
+fn warn_of_secret(keyring: &Keyring, id: &str) -> Option<String> {
+    if let Some((key, _)) = keyring.find(&api_key::hash(id)) {
+        let name = &key.name;
+        return Some(format!(
+            "This ID is also the secret of API key {name}, which was NOT revoked. If you meant that key, repeat \
+             the request without an issuer."
+        ));
+    }
+    let warning = "This begins like the secret of an API key, but no key has it, so NO key was revoked. Viewers \
+                   can read the stored value. If it is a part of a secret, rotate that key.";
+    api_key::has_prefix(id).then(|| warning.to_owned())
+}
+
 fn of_undo(keyring: &Keyring, revoked: &RevocationTarget) -> RevokeResponse {
     let unchanged = keyring.revocations().all(|(stored, ..)| stored != revoked);
     let mut warnings = Vec::new();
@@ -89,6 +97,9 @@ fn of_undo(keyring: &Keyring, revoked: &RevocationTarget) -> RevokeResponse {
              /v1/revocations lists them all."
                 .to_owned(),
         );
+    } else if matches!(&revoked.scope, RevocationScope::Token(id) if is_credential(keyring, id)) {
+        let warning = "The stored value was a whole JWT or a secret, and had not revoked that credential.";
+        warnings.push(warning.to_owned());
     }
 
     let mut keys = keys_of(keyring, revoked).filter(|key| key.is_revoked());

@@ -18,15 +18,29 @@ struct OlderNode(CommandError);
 
 impl CommandFailure for OlderNode {}
 
+#[derive(Debug, thiserror::Error)]
+#[error("Nothing was sent, because a node of an older version would record this secret: {UPGRADE_ALL}.")]
+struct WouldRecordSecret;
+
+impl CommandFailure for WouldRecordSecret {}
+
+/// For a secret in a field that such a node accepts. Fails unless all nodes redact it.
+pub async fn refuse_secret(admin: AdminArgs) -> Result<(), CommandError> {
+    if has_key_lifecycle(admin).await? { Ok(()) } else { Err(WouldRecordSecret.into()) }
+}
+
+async fn has_key_lifecycle(admin: AdminArgs) -> Result<bool, CommandError> {
+    let rollout = client::send(admin.address, &ROLLOUT.call(), READ_TIMEOUT).await?;
+    Ok(rollout.value.protocol.is_some_and(|protocol| protocol.supports(Feature::KeyLifecycle)))
+}
+
 pub async fn explain(admin: AdminArgs, error: CommandError) -> CommandError {
     if !matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY)) {
         return error;
     }
 
-    let Ok(rollout) = client::send(admin.address, &ROLLOUT.call(), READ_TIMEOUT).await else { return error };
-    if rollout.value.protocol.is_some_and(|protocol| protocol.supports(Feature::KeyLifecycle)) {
-        error
-    } else {
-        OlderNode(error).into()
+    match has_key_lifecycle(admin).await {
+        Ok(false) => OlderNode(error).into(),
+        Ok(true) | Err(_) => error,
     }
 }

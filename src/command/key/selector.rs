@@ -37,6 +37,13 @@ impl KeySelector {
         }
 
         if is_misnamed_key(admin, &self.name).await? {
+            if let Ok(Reply { value: KeyFound { key, .. }, .. }) = find(admin, self.name.clone()).await {
+                note!(
+                    "warning: This name is also a secret of API key {0}, which this command does not change. To stop \
+                     that secret, run `quorumgate key rotate {0} --overlap 0s`.",
+                    key.name
+                );
+            }
             return Ok(self.name);
         }
 

@@ -67,10 +67,13 @@ fn a_token_id_that_resembles_a_secret_revokes_no_key() {
     assert_eq!(command(&cluster, 0, &["revoke", "--token", "qg_order-17", "--undo"]).0, Some(0));
     assert!(!cluster.admin(0, "/v1/revocations").body.contains("qg_order-17"));
 
-    let mistyped = format!("qg_{}", "aO".repeat(20));
-    assert!(command(&cluster, 0, &["revoke", "--token", &mistyped]).2.contains("No API key has this secret"));
+    for mistyped in [format!("qg_{}", "aO".repeat(20)), format!("qg_{0}\n{0}", "a2".repeat(10))] {
+        let (_, _, error) = command(&cluster, 0, &["revoke", "--token", &mistyped]);
+        assert!(error.contains("No API key has this secret"), "{error}");
+    }
 
-    assert_eq!(command(&cluster, 0, &["revoke", "--issuer", "dev", "--token", "1001"]).0, Some(0));
+    let (code, _, warning) = command(&cluster, 0, &["revoke", "--issuer", "dev", "--token", "1001"]);
+    assert!(code == Some(0) && warning.contains("API key old, which was NOT revoked"), "{warning}");
     assert_eq!(with_key(&cluster, 0, "/shop", "1001").status, 200);
 }
 
