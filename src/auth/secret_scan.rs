@@ -62,7 +62,10 @@ pub fn in_credential<'t>(keyring: &Keyring, value: &'t str) -> Option<&'t str> {
     if is_known(keyring, value) {
         return Some(value);
     }
-    find(keyring, value).pop_first().or_else(|| resembles_generated(value).then_some(value))
+
+    let without_header = value.find(&format!(" {PREFIX}")).map_or(value, |space| &value[space + 1..]);
+    let mistyped = [value, without_header].into_iter().find(|text| resembles_generated(text));
+    find(keyring, value).pop_first().or(mistyped)
 }
 
 /// `text` without its secrets.

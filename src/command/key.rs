@@ -6,7 +6,7 @@ mod key_file;
 pub(super) mod older_node;
 mod room;
 pub(super) mod scopes;
-mod selector;
+pub(super) mod selector;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

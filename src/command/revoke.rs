@@ -11,7 +11,7 @@ use gateway_io::note;
 use serde::Deserialize;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
-use super::key::older_node;
+use super::key::{older_node, selector};
 use super::print::{self, Format};
 use super::usage::print_warnings;
 use crate::command::error::{CommandError, CommandFailure};
@@ -65,7 +65,7 @@ impl CommandFailure for NoTokenId {}
 impl Revoke {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let admin = self.admin;
-        let request = self.into_request()?;
+        let request = self.into_request().await?;
         let undo = request.undo;
         if request.token.as_deref().is_some_and(|token| secret_scan::resembles_generated(token.trim()))
             && undo
@@ -106,8 +106,8 @@ impl Revoke {
         Ok(exit_code)
     }
 
-    fn into_request(self) -> Result<RevokeRequest, CommandError> {
-        let Self { token, token_from_stdin, subject, tenant, issuer, issued_until, keep, undo, .. } = self;
+    async fn into_request(self) -> Result<RevokeRequest, CommandError> {
+        let Self { token, token_from_stdin, subject, tenant, issuer, issued_until, keep, undo, admin } = self;
         let mut request =
             RevokeRequest { issuer, tenant, subject, token, secret: None, issued_until, keep, undo };
 
@@ -117,7 +117,10 @@ impl Revoke {
             if api_key::may_be_api_key(&text) {
                 request.secret = Some(text.trim().to_owned());
             } else {
-                request.token = Some(token_id(&text)?);
+                // The ID is preferred, because the audit log can show it.
+                let id = token_id(&text)?;
+                let is_ambiguous = !undo && selector::is_taken_for_secret(admin, &id).await;
+                request.token = Some(if is_ambiguous { text.trim().to_owned() } else { id });
             }
         } else if !undo {
             request.secret = request.token.take_if(|token| secret_scan::resembles_generated(token.trim()));

@@ -98,7 +98,8 @@ fn of_undo(keyring: &Keyring, revoked: &RevocationTarget) -> RevokeResponse {
                 .to_owned(),
         );
     } else if matches!(&revoked.scope, RevocationScope::Token(id) if is_credential(keyring, id)) {
-        let warning = "The stored value was a whole JWT or a secret, and had not revoked that credential.";
+        let warning = "The stored value has the form of a whole JWT or a secret, and had not revoked that \
+                       credential. A token whose ID (`jti`) is this value is accepted again.";
         warnings.push(warning.to_owned());
     }
 

@@ -29,7 +29,7 @@ pub async fn refuse_secret(admin: AdminArgs) -> Result<(), CommandError> {
     if has_key_lifecycle(admin).await? { Ok(()) } else { Err(WouldRecordSecret.into()) }
 }
 
-async fn has_key_lifecycle(admin: AdminArgs) -> Result<bool, CommandError> {
+pub(super) async fn has_key_lifecycle(admin: AdminArgs) -> Result<bool, CommandError> {
     let rollout = client::send(admin.address, &ROLLOUT.call(), READ_TIMEOUT).await?;
     Ok(rollout.value.protocol.is_some_and(|protocol| protocol.supports(Feature::KeyLifecycle)))
 }

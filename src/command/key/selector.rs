@@ -37,7 +37,9 @@ impl KeySelector {
         }
 
         if is_misnamed_key(admin, &self.name).await? {
-            if let Ok(Reply { value: KeyFound { key, .. }, .. }) = find(admin, self.name.clone()).await {
+            if let Ok(Reply { value: KeyFound { key, .. }, .. }) = find(admin, self.name.clone()).await
+                && key.name != self.name
+            {
                 note!(
                     "warning: This name is also a secret of API key {0}, which this command does not change. To stop \
                      that secret, run `quorumgate key rotate {0} --overlap 0s`.",
@@ -68,6 +70,15 @@ async fn is_misnamed_key(admin: AdminArgs, name: &str) -> Result<bool, CommandEr
     };
     let query = KeyQuery { prefix: Some(format!("{before}{}", api_key::PREFIX)), ..KeyQuery::default() };
     Ok(fetch(admin, query).await?.iter().any(|key| key.name == name))
+}
+
+/// Whether the node would take a token ID for a secret. A node of an older version never does.
+pub async fn is_taken_for_secret(admin: AdminArgs, id: &str) -> bool {
+    if secret_scan::resembles_generated(id) {
+        return older_node::has_key_lifecycle(admin).await.unwrap_or(false);
+    }
+    let request = FindKeyRequest { secret: id.to_owned() };
+    client::send(admin.address, &FIND_KEY.with_body(&request), READ_TIMEOUT).await.is_ok()
 }
 
 pub(super) async fn find(admin: AdminArgs, secret: String) -> Result<Reply<KeyFound>, CommandError> {

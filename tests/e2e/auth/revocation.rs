@@ -3,7 +3,12 @@
 
 mod coverage;
 
+use std::fs::File;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use auth::jwt::mint::{Grant, mint};
 
 use crate::support::{
     self, Cluster, Defer, Response, assert_timing, quorumgate, request, until_decided, wait_until,
@@ -67,7 +72,8 @@ fn a_token_id_that_resembles_a_secret_revokes_no_key() {
     assert_eq!(command(&cluster, 0, &["revoke", "--token", "qg_order-17", "--undo"]).0, Some(0));
     assert!(!cluster.admin(0, "/v1/revocations").body.contains("qg_order-17"));
 
-    for mistyped in [format!("qg_{}", "aO".repeat(20)), format!("qg_{0}\n{0}", "a2".repeat(10))] {
+    let wrapped = format!("qg_{0}\n{0}", "a2".repeat(10));
+    for mistyped in [format!("qg_{}", "aO".repeat(20)), format!("Bearer {wrapped}"), wrapped] {
         let (_, _, error) = command(&cluster, 0, &["revoke", "--token", &mistyped]);
         assert!(error.contains("No API key has this secret"), "{error}");
     }
@@ -75,6 +81,42 @@ fn a_token_id_that_resembles_a_secret_revokes_no_key() {
     let (code, _, warning) = command(&cluster, 0, &["revoke", "--issuer", "dev", "--token", "1001"]);
     assert!(code == Some(0) && warning.contains("API key old, which was NOT revoked"), "{warning}");
     assert_eq!(with_key(&cluster, 0, "/shop", "1001").status, 200);
+    let (_, _, warning) = command(&cluster, 0, &["revoke", "--issuer", "dev", "--token", "1001", "--undo"]);
+    assert!(warning.contains("is accepted again"), "{warning}");
+
+    for id in ["1001".to_owned(), format!("qg_{}", "0f".repeat(16))] {
+        let token = token_with_id(&cluster, &id);
+        assert_eq!(cluster.decided(0, "/tokens", &token).status, 200);
+        revoke_from_stdin(&cluster, &token);
+        assert_eq!(cluster.decided(0, "/tokens", &token).status, 401, "{id}");
+    }
+    assert_eq!(with_key(&cluster, 0, "/shop", "1001").status, 200);
+}
+
+fn token_with_id(cluster: &Cluster, id: &str) -> String {
+    let secret = std::fs::read(cluster.folder.path().join("dev.secret")).expect("it was written");
+    let grant = Grant {
+        kid: "dev",
+        issuer: "quorumgate-dev",
+        audience: "quorumgate",
+        tenant: "acme",
+        client: "developer",
+        scopes: &[],
+        claims: &[("jti".to_owned(), vec![id.to_owned()])].into(),
+        lifetime: Duration::from_secs(3_600),
+    };
+    mint(&secret, &grant, gateway_io::os::real().clock.wall()).expect("the secret is long enough")
+}
+
+fn revoke_from_stdin(cluster: &Cluster, token: &str) {
+    let file = cluster.folder.path().join("token.txt");
+    std::fs::write(&file, token).expect("it can be written");
+    let ended = Command::new(env!("CARGO_BIN_EXE_quorumgate"))
+        .args(["revoke", "--token-from-stdin", "--admin", &cluster.nodes[0].admin.to_string()])
+        .stdin(File::open(file).expect("it was written"))
+        .output()
+        .expect("the binary was built");
+    assert!(ended.status.success(), "{ended:?}");
 }
 
 #[test]
