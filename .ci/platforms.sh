@@ -67,9 +67,11 @@ check_arm64() {
     step "arm64: one seed gives the same history twice"
     emulated "$binaries/quorumgate-simulation" meta --seeds 1 --nodes 3 --for 5s
     step "arm64: the unit tests of state and quota"
-    # The model checks and the closed-loop simulations have one thread, so they tell nothing about arm64, and are slow under qemu.
+    # The model checks, the closed-loop simulations and the tests with thousands of tenants have one thread, so they tell nothing about
+    # arm64, and are slow under qemu.
     cross_cargo test --target "$ARM64" --lib --package quorumgate-state --package quorumgate-quota -- \
-        --skip model_check:: --skip _model:: --skip closed_loop:: --skip properties::
+        --skip model_check:: --skip _model:: --skip closed_loop:: --skip properties:: \
+        --skip references:: --skip same_bills:: --skip quota_renames:: --skip scheduled_changes::
     step "arm64: all targets compile"
     cross_cargo check --target "$ARM64" --workspace --all-targets
 }
