@@ -48,7 +48,9 @@ fn check_diagnostics<T>(text: &str, parsed: Parsed<T>) -> Option<T> {
     let check_all = |diagnostics: &[Diagnostic], severity: Severity| {
         for diagnostic in diagnostics {
             assert_eq!(diagnostic.severity, severity, "{diagnostic:?}");
-            assert!(diagnostic.line >= 1 && diagnostic.column >= 1, "{diagnostic:?}");
+            // An excerpt would show the URL of a receiver, which can be a secret.
+            let omits_position = severity == Severity::Warning && diagnostic.path == "alerts";
+            assert!(omits_position || (diagnostic.line >= 1 && diagnostic.column >= 1), "{diagnostic:?}");
         }
         assert!(render("file", text, diagnostics).lines().count() >= diagnostics.len());
     };
@@ -78,5 +80,13 @@ mod tests {
     #[test]
     fn the_properties_hold_for_the_seeds() {
         seeds().iter().for_each(|seed| check(seed));
+    }
+
+    #[test]
+    fn a_warning_about_an_alert_url_needs_no_position() {
+        let text = include_str!("../../../tests/examples/node.yaml").replace(", format: slack", "");
+        let file = node::parse(&text, Path::new("/etc")).expect("it is valid");
+        assert!(file.warnings.iter().any(|warning| warning.path == "alerts" && warning.line == 0));
+        check(text.as_bytes());
     }
 }
