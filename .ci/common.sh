@@ -50,15 +50,10 @@ conda_environment() {
         micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "${@:3}"
 }
 
-# Sets $llvm to a folder with the tools of the compiler's LLVM version: those of rustup, or else those of conda-forge.
+# Sets $llvm to a folder with the tools of the compiler's LLVM version.
 llvm_tools() {
     llvm=$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin
-    [ ! -x "$llvm/llvm-profdata" ] || return 0
-
-    local version
-    version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-    conda_environment "llvm-$version" llvm-profdata "llvm-tools=$version"
-    llvm=$PWD/target/conda/llvm-$version/bin
+    [ -x "$llvm/llvm-profdata" ] || locked rustup rustup component add llvm-tools
 }
 
 # release_files FOLDER: installs the tools of release.sh, and runs it.
@@ -66,7 +61,7 @@ release_files() {
     need curl curl ca-certificates
     command -v helm >/dev/null || conda_forge kubernetes-helm helm
     [ -n "${LLVM_PROFDATA:-}" ] || llvm_tools
-    LLVM_PROFDATA=${LLVM_PROFDATA:-$llvm/llvm-profdata} PATH=$PATH:$PWD/target/conda/helm/bin sh config/deploy/release.sh --out "$1"
+    PATH=$PATH:$PWD/target/conda/helm/bin sh config/deploy/release.sh --out "$1"
 }
 
 # Sets $gateway to BINARY, or else to a release build. The simulator and the controller are beside it.

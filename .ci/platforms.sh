@@ -4,35 +4,16 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source .ci/common.sh
 
-# The version nearest to ours for which conda-forge has both standard libraries.
-RUST_VERSION=1.94.0
 ARM64=aarch64-unknown-linux-gnu
 MACOS=aarch64-apple-darwin
-toolchain=$PWD/target/conda/cross
 binaries=$PWD/target/cross/$ARM64/debug
 
-cross_cargo() {
-    conda_environment cross cargo "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
-
-    # parking_lot uses library features that are stable only from Rust 1.95.
-    # Not sh, which would drop variables such as CARGO_BIN_EXE_quorumgate-simulation.
-    cat >"$toolchain/wrapper" <<'SCRIPT'
-#!/bin/bash
-case ${CARGO_PKG_NAME:-} in
-parking_lot* | lock_api)
-    RUSTC_BOOTSTRAP=1 exec "$@" '-Zcrate-attr=feature(atomic_try_update,cfg_select,ptr_as_ref_unchecked)' ;;
-*) exec "$@" ;;
-esac
-SCRIPT
-    chmod +x "$toolchain/wrapper"
-
-    RUSTC=$toolchain/bin/rustc RUSTC_WRAPPER=$toolchain/wrapper \
-        "$toolchain/bin/cargo" "$1" --locked --ignore-rust-version --target-dir target/cross "${@:2}"
-}
+cross_cargo() { cargo "$1" --locked --target-dir target/cross "${@:2}"; }
 
 # Linking would need Apple's SDK. Zig has the headers for the C parts.
 check_macos() {
     step "macOS: all targets compile"
+    rustup target add "$MACOS"
     virtualenv zig ziglang==0.17.1
     local zig=(target/zig/lib/*/site-packages/ziglang/zig)
     # The last CPU wins. Zig does not know the one that mimalloc names.
@@ -53,6 +34,7 @@ emulated() {
 }
 
 check_arm64() {
+    rustup target add "$ARM64"
     need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     [ -e /usr/lib/binfmt.d/qemu-aarch64.conf ] || debian_packages qemu-user qemu-user-binfmt
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc

@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 env:
-  RUST_VERSION: "1.95"
+  RUST_VERSION: "1.100"
 
 jobs:
   checks:
@@ -21,7 +21,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # .ci/run installs Debian packages as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

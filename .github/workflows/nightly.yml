@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  RUST_VERSION: "1.95"
+  RUST_VERSION: "1.100"
   SEED_COUNT: "1000"
 
 jobs:

@@ -112,7 +112,7 @@ impl Disk for Files {
             .create(true)
             .truncate(false)
             .open(self.0.join(path))?;
-        Ok(Box::new(redb::backends::FileBackend::new(file).map_err(io::Error::other)?))
+        Ok(Box::new(redb::backends::FileBackend::new(file)))
     }
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         match std::fs::read(self.0.join(path)) {

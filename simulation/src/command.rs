@@ -315,7 +315,8 @@ impl Cli {
                 report_sweep(&swept, &draw, junit.as_deref())?;
 
                 if let Some(report) = swept.broken.first() {
-                    minimize(&plan_source.plan(Some(report.seed))?, &shrink_to, SHRINK_RUNS)?;
+                    // The sweep has failed, whatever the result of shrinking.
+                    let _ = minimize(&plan_source.plan(Some(report.seed))?, &shrink_to, SHRINK_RUNS)?;
                     return Ok(exit_code(&swept.broken));
                 }
                 if let Some((seed, source)) = swept.invalid_plan {

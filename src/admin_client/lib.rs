@@ -277,10 +277,13 @@ async fn exchange(
 ) -> Result<Response<Incoming>, BoxError> {
     let headers = request.headers_mut();
     headers.insert(header::HOST, HeaderValue::try_from(node.authority())?);
-    headers.insert(CALLER_HEADER, HeaderValue::try_from(system_user())?);
+    headers.insert(CALLER_HEADER, HeaderValue::try_from(system_user().into_bytes())?);
     let token = options.token.clone().or_else(|| std::env::var("QUORUMGATE_TOKEN").ok());
     if let (AdminAddress::Remote(..), Some(token)) = (node, token) {
-        headers.insert(header::AUTHORIZATION, HeaderValue::try_from(format!("Bearer {}", token.trim()))?);
+        headers.insert(
+            header::AUTHORIZATION,
+            HeaderValue::try_from(format!("Bearer {}", token.trim()).into_bytes())?,
+        );
     }
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     driver.spawn(connection);

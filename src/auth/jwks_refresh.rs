@@ -89,7 +89,7 @@ impl JwksRefresh {
         let Some(_permit) = self.waiters.try_acquire_share(&client) else { return false };
         // A later waiter triggers the refresh again, because the message to the leader may be lost.
         let is_due = |next_ns| (now.0 >= next_ns).then(|| now.plus(TRIGGER_INTERVAL).0);
-        if self.next_trigger_ns.fetch_update(Relaxed, Relaxed, is_due).is_ok() {
+        if self.next_trigger_ns.try_update(Relaxed, Relaxed, is_due).is_ok() {
             (self.trigger)();
         }
         let mut active = self.active.clone();

@@ -37,7 +37,9 @@ fn rule() -> CredentialRule {
 }
 
 fn headers(values: &[&str]) -> HeaderMap {
-    let value = |text: &&str| (header::AUTHORIZATION, HeaderValue::from_str(text).expect("visible ASCII"));
+    let value = |text: &&str| {
+        (header::AUTHORIZATION, HeaderValue::from_bytes(text.as_bytes()).expect("visible ASCII"))
+    };
     // `extend` keeps repeated headers.
     let mut headers = HeaderMap::new();
     values.iter().map(value).for_each(|(name, value)| {

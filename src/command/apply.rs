@@ -272,7 +272,8 @@ impl Apply {
                     match self.apply(&source).await {
                         Ok(outcome) => {
                             applied = Some(source);
-                            outcome.print(format)?;
+                            // Watching continues even if a node cannot serve this revision.
+                            let _ = outcome.print(format)?;
                             None
                         }
                         Err(error) => Some(error.to_string()),

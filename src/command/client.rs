@@ -111,8 +111,8 @@ pub fn report_unconfirmed(nodes: &[String], consequence: &str) -> ExitCode {
 /// Like [`report_unconfirmed`] for a change that withdraws access. The exit code is 1 if a node may still
 /// grant that access.
 pub fn report_unconfirmed_revocation(nodes: &[String], consequence: &str) -> ExitCode {
-    report_unconfirmed(nodes, consequence);
-    if nodes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let success = report_unconfirmed(nodes, consequence);
+    if nodes.is_empty() { success } else { ExitCode::FAILURE }
 }
 
 /// Prints a response: as the JSON that the node sent, or as the text that `render` makes of a copy with

@@ -192,8 +192,8 @@ mod tests {
     fn stamped(id: &str, charges: &str) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert("quorumgate-admitted-ns", HeaderValue::from_static("17"));
-        headers.insert("quorumgate-charges", HeaderValue::from_str(charges).expect("ASCII"));
-        headers.insert("x-request-id", HeaderValue::from_str(id).expect("ASCII"));
+        headers.insert("quorumgate-charges", HeaderValue::from_bytes(charges.as_bytes()).expect("ASCII"));
+        headers.insert("x-request-id", HeaderValue::from_bytes(id.as_bytes()).expect("ASCII"));
         headers
     }
 

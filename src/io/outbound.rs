@@ -128,7 +128,8 @@ impl HttpClient {
     ) -> Result<Response<Bytes>, OutboundError> {
         let request =
             Request::builder().method(Method::POST).header(header::CONTENT_TYPE, "application/json");
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let request =
+            headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         self.call(service, request, body, limit).await
     }
 
@@ -212,7 +213,7 @@ impl HttpClient {
             }
         }
         *request.uri_mut() = target.parse::<http::Uri>().map_err(http::Error::from)?;
-        let host = HeaderValue::from_str(url.authority()).map_err(http::Error::from)?;
+        let host = HeaderValue::from_bytes(url.authority().as_bytes()).map_err(http::Error::from)?;
         request.headers_mut().insert(header::HOST, host);
 
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

@@ -175,7 +175,7 @@ impl BodyBuffer {
                 || (is_only_body && budget.fits_alone(owner, capacity as u64, held, used));
             fits.then_some(used)
         };
-        if budget.shared.total.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+        if budget.shared.total.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
             return Err(BudgetExhausted);
         }
 

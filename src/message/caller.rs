@@ -1,5 +1,6 @@
 //! The client side of a connection. The same for all its requests.
 
+use std::fmt::NumBuffer;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -137,7 +138,7 @@ pub fn text_of(address: IpAddr) -> String {
     let IpAddr::V4(address) = address else { return address.to_string() };
     let mut text = String::with_capacity("255.255.255.255.".len());
     for octet in address.octets() {
-        text.push_str(itoa::Buffer::new().format(octet));
+        text.push_str(octet.format_into(&mut NumBuffer::new()));
         text.push('.');
     }
     text.pop();

@@ -249,7 +249,7 @@ fn remove_websocket_token(headers: &mut HeaderMap, name: &str) {
         previous = offer;
     }
 
-    if let Ok(value) = HeaderValue::from_str(&kept.join(", "))
+    if let Ok(value) = HeaderValue::from_bytes(kept.join(", ").as_bytes())
         && !value.is_empty()
     {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, value);

@@ -171,7 +171,7 @@ fn extend(headers: &mut HeaderMap, caller: &Caller) {
 
 /// The items of a list header, last first.
 fn from_the_right<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> {
-    let fields: smallvec::SmallVec<[&HeaderValue; 4]> = headers.get_all(name).iter().collect();
+    let fields: smallvec::SmallVec<&HeaderValue, 4> = headers.get_all(name).iter().collect();
     fields.into_iter().rev().flat_map(|field| header_values::items(field).rev())
 }
 

@@ -67,7 +67,7 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
         return;
     }
 
-    let named: SmallVec<[HeaderName; 4]> = headers
+    let named: SmallVec<HeaderName, 4> = headers
         .get_all(header::CONNECTION)
         .iter()
         .flat_map(header_values::items)
@@ -84,7 +84,7 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
 /// Removes the headers that `is_removed` selects. One pass over the existing headers is cheaper than a lookup
 /// for every possible name.
 pub fn remove(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let mut gone = SmallVec::<[HeaderName; 4]>::new();
+    let mut gone = SmallVec::<HeaderName, 4>::new();
     // A loop, because `collect` costs more than the whole search if it finds nothing.
     for name in headers.keys() {
         if is_removed(name) {
@@ -197,7 +197,7 @@ pub fn is_connection_auth(value: &HeaderValue) -> bool {
 /// The requested host, as the client wrote it.
 pub fn requested_host(uri: &Uri, headers: &HeaderMap) -> Option<HeaderValue> {
     match uri.authority() {
-        Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
+        Some(authority) => HeaderValue::from_bytes(authority.as_str().as_bytes()).ok(),
         // It is usually the first header, so a search is cheaper than a lookup.
         None => headers.iter().find(|(name, _)| **name == header::HOST).map(|(_, host)| host.clone()),
     }
@@ -348,7 +348,7 @@ pub fn host_of(host: &str, port: u16, secured: bool) -> Option<HeaderValue> {
     let literal = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let usual = if secured { 443 } else { 80 };
     let text = if port == usual { literal } else { format!("{literal}:{port}") };
-    HeaderValue::try_from(text).ok()
+    HeaderValue::try_from(text.into_bytes()).ok()
 }
 
 /// Deadline propagation: sends the remaining time to the upstream in the header `name`.

@@ -19,12 +19,12 @@ const MASK: &str = "...";
 /// A copy of the beginning of a path. A reference would keep the connection's read buffer alive during a
 /// stream.
 #[derive(Default)]
-pub struct RecordedPath(SmallVec<[u8; 64]>);
+pub struct RecordedPath(SmallVec<u8, 64>);
 
 impl RecordedPath {
     #[inline]
     pub fn new(path: &str) -> Self {
-        Self(SmallVec::from_slice(&path.as_bytes()[..path.len().min(BYTES_MAX)]))
+        Self(SmallVec::from(&path.as_bytes()[..path.len().min(BYTES_MAX)]))
     }
 
     /// The path with `...` in place of path parameters, e-mail addresses and possible secrets.

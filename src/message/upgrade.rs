@@ -52,11 +52,14 @@ pub fn negotiate(
     if let Some(protocol) = parts.extensions.remove::<Protocol>() {
         let is_websocket = protocol.as_str().eq_ignore_ascii_case("websocket");
         let client = Client::Stream(is_websocket.then(|| Handshake::new(nonce())));
-        return Some(Upgrade { protocol: HeaderValue::from_str(protocol.as_str()).ok()?, client });
+        return Some(Upgrade {
+            protocol: HeaderValue::from_bytes(protocol.as_str().as_bytes()).ok()?,
+            client,
+        });
     }
 
     let offer = permitted_offer(parts.version, &parts.headers, has_body, permits)?;
-    Some(Upgrade { protocol: HeaderValue::from_str(offer).ok()?, client: Client::Connection })
+    Some(Upgrade { protocol: HeaderValue::from_bytes(offer.as_bytes()).ok()?, client: Client::Connection })
 }
 
 /// The protocol that [`negotiate`] will request from the upstream.

@@ -259,7 +259,7 @@ impl std::fmt::Debug for AccountManager {
     }
 }
 
-fn holder_charges(charges: &[AccountCharge]) -> SmallVec<[Charge; 4]> {
+fn holder_charges(charges: &[AccountCharge]) -> SmallVec<Charge, 4> {
     charges.iter().map(AccountCharge::for_holder).collect()
 }
 

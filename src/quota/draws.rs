@@ -89,7 +89,7 @@ pub struct LockedDraws<'a> {
     draws: &'a Draws,
     wanted: &'a [Draw],
     /// By ascending index.
-    shards: SmallVec<[(usize, MutexGuard<'a, DrawShard>); 3]>,
+    shards: SmallVec<(usize, MutexGuard<'a, DrawShard>), 3>,
 }
 
 impl Draws {
@@ -215,10 +215,10 @@ impl Draws {
 
 impl LockedDraws<'_> {
     /// Spends all of the costs or none. `now` is the instant of the admission.
-    pub fn take_each(&mut self, now: BootNs) -> Option<SmallVec<[Drawn; 3]>> {
+    pub fn take_each(&mut self, now: BootNs) -> Option<SmallVec<Drawn, 3>> {
         let wanted = self.wanted;
-        let mut checked: SmallVec<[_; 3]> = SmallVec::new();
-        let mut new_keys: SmallVec<[Key; 3]> = SmallVec::new();
+        let mut checked: SmallVec<_, 3> = SmallVec::new();
+        let mut new_keys: SmallVec<Key, 3> = SmallVec::new();
         for draw in wanted {
             let check = self.shard_of(draw.key).check(draw.key, draw.cost, now)?;
             if check.is_new_key {

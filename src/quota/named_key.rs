@@ -118,7 +118,7 @@ impl KeyResolver {
         self.check_names(entries)?;
 
         let mut values = KeyValues::default();
-        let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
+        let mut others = SmallVec::<Option<Cow<'_, str>>, 2>::new();
         let mut client = None;
         for part in &quota.key {
             let value = single_value(entries, |name| is_named(part, name))?;
@@ -171,7 +171,7 @@ impl KeyResolver {
             None
         } else {
             let KeyValues { tenant, client, route, .. } = values;
-            let others: SmallVec<[Option<&str>; 2]> = others.iter().map(Option::as_deref).collect();
+            let others: SmallVec<Option<&str>, 2> = others.iter().map(Option::as_deref).collect();
             Some(Label::new(LabelParts { tenant, client, origin, route, others: &others }))
         };
         Ok(NamedKey { key, label, tenant, client })

@@ -73,7 +73,7 @@ impl RateShareCell {
             if advanced <= full_at_max { Some(advanced) } else { None }
         };
 
-        let before = self.full_at.fetch_update(Ordering::AcqRel, Ordering::Acquire, advance).ok()?;
+        let before = self.full_at.try_update(Ordering::AcqRel, Ordering::Acquire, advance).ok()?;
         let after = advance(before)?;
         Some(Taken { before, after, spent: self.spent(after, now) })
     }

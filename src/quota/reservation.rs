@@ -15,11 +15,11 @@ use super::rule::{Charge, ChargeIndexes};
 #[derive(Debug)]
 pub struct Reservation<E: Deref<Target = Entry>> {
     /// Fixed costs that are reserved in leases, each with the index of its charge.
-    leased: SmallVec<[(usize, E, Reserved); 3]>,
+    leased: SmallVec<(usize, E, Reserved), 3>,
     late: Vec<LateCost>,
     /// Costs that rate shares are to pay. They are taken only at the commit, because a rate share refills
     /// meanwhile.
-    rate_shares: SmallVec<[(E, u32); 3]>,
+    rate_shares: SmallVec<(E, u32), 3>,
     /// Indexes of the charges that the node's local share has paid.
     paid_by_local_share: ChargeIndexes,
     /// Indexes of the charges that draws and rate shares pay.

@@ -67,7 +67,7 @@ impl Charge {
 }
 
 /// The state of a request's keys.
-pub type QuotaStatuses = SmallVec<[QuotaStatus; 3]>;
+pub type QuotaStatuses = SmallVec<QuotaStatus, 3>;
 
 /// A request was admitted: the tokens are spent or reserved, on every key.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ pub struct Admission {
 }
 
 /// Indexes of a request's charges.
-pub type ChargeIndexes = SmallVec<[usize; 3]>;
+pub type ChargeIndexes = SmallVec<usize, 3>;
 
 /// The state of a key for the `RateLimit` headers. An estimate: only the decision is exact.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -611,7 +611,9 @@ fn split_part(action: &Action) -> Option<KeyPart> {
 /// The `Host` for a route's upstreams, if the route sets one.
 fn host_of(route: &Route) -> Result<Option<HeaderValue>, RouteError> {
     let host = route.rewrite.as_ref().and_then(|rewrite| rewrite.host.as_ref());
-    let value = |host: &String| HeaderValue::from_str(host).map_err(|_| RouteError::invalid("host", host));
+    let value = |host: &String| {
+        HeaderValue::from_bytes(host.as_bytes()).map_err(|_| RouteError::invalid("host", host))
+    };
     host.map(value).transpose()
 }
 

@@ -24,3 +24,4 @@ mod stored_certificates;
 mod tcp_routes;
 mod traffic_splitting;
 mod trusted_proxies;
+mod utf8_headers;

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::backends::InMemoryBackend;
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use redb::{
+    BackendError, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+};
 
 use world::World;
 
@@ -120,7 +122,7 @@ impl Redb {
     /// copy-on-write file system. Blocks.
     pub(crate) fn make_durable(world: &World, path: &Path) -> io::Result<()> {
         let storage = world.disk.store(path)?;
-        rewrite(&*storage).and(storage.close())
+        Ok(rewrite(&*storage).and(storage.close())?)
     }
 
     /// Like [`Redb::open_existing`], for a file that this process has made durable. Blocks.
@@ -188,7 +190,7 @@ impl Redb {
     fn mark_complete(&self) -> io::Result<()> {
         let mut flags = [0];
         self.storage.read(FLAGS_OFFSET, &mut flags)?;
-        self.storage.write(FLAGS_OFFSET, &[flags[0] | TWO_PHASE_COMMIT])
+        Ok(self.storage.write(FLAGS_OFFSET, &[flags[0] | TWO_PHASE_COMMIT])?)
     }
 }
 
@@ -253,7 +255,7 @@ impl Backend for Redb {
 ///
 /// A chunk of zeros is skipped, so that the large holes of the file take no space. A page of zeros is not,
 /// because a stored response body may fill several.
-fn rewrite(file: &dyn StorageBackend) -> io::Result<()> {
+fn rewrite(file: &dyn StorageBackend) -> Result<(), BackendError> {
     let size = file.len()?;
     if size == 0 {
         return Ok(());
@@ -306,31 +308,31 @@ struct SharedStorage {
 }
 
 impl SharedStorage {
-    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
         if self.has_failed.load(Ordering::Relaxed) {
-            return Err(io::Error::other("an earlier write has failed"));
+            return Err(io::Error::other("an earlier write has failed").into());
         }
         change().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
     }
 }
 
 impl StorageBackend for SharedStorage {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.change(|| self.file.set_len(len))
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.change(|| self.file.sync_data())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.change(|| self.file.write(offset, data))
     }
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 }
@@ -345,7 +347,7 @@ mod tests {
 
     fn open(path: &Path) -> io::Result<Redb> {
         let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path)?;
-        Redb::over(Box::new(FileBackend::new(file).map_err(other)?))
+        Redb::over(Box::new(FileBackend::new(file)))
     }
 
     /// The bytes of a store with two commits: as a crash leaves them, and after a clean shutdown.
@@ -409,19 +411,19 @@ mod tests {
     }
 
     impl StorageBackend for PageCache {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.cached.len()
         }
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.cached.read(offset, out)
         }
-        fn set_len(&self, _: u64) -> io::Result<()> {
-            Err(io::ErrorKind::Unsupported.into())
+        fn set_len(&self, _: u64) -> Result<(), BackendError> {
+            Err(BackendError::Unsupported)
         }
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             Ok(())
         }
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.disk.write(offset, data)
         }
     }

@@ -74,7 +74,7 @@ impl Assessment<'_> {
 }
 
 /// One per charge, in the order of the charges.
-pub(super) type Assessments<'a> = SmallVec<[Assessment<'a>; 2]>;
+pub(super) type Assessments<'a> = SmallVec<Assessment<'a>, 2>;
 
 impl<'a> Context<'a> {
     /// - `arrival`: `None` if the node has no room for another waiting request.

@@ -246,7 +246,7 @@ impl FastPath {
 
     /// The general case of [`FastPath::try_reserve`]: several charges, or an exhausted quota.
     fn try_decide(&self, now: BootNs, accounts: &Accounts, charges: &[Charge]) -> Option<FastDecision> {
-        let mut positions = SmallVec::<[Position<'_>; 4]>::new();
+        let mut positions = SmallVec::<Position<'_>, 4>::new();
         for charge in charges {
             positions.push(accounts.position(charge.key)?);
         }
@@ -283,17 +283,17 @@ impl FastPath {
         positions: &[Position<'_>],
     ) -> Option<FastDecision> {
         // Locking in ascending order rules out deadlocks.
-        let mut indexes: SmallVec<[usize; 4]> =
+        let mut indexes: SmallVec<usize, 4> =
             positions.iter().map(|position| self.shard_of(position.id.key)).collect();
         indexes.sort_unstable();
         indexes.dedup();
-        let mut locked: SmallVec<[_; 4]> = indexes.iter().map(|index| self.shards.lock(*index)).collect();
+        let mut locked: SmallVec<_, 4> = indexes.iter().map(|index| self.shards.lock(*index)).collect();
         let place_of = |key: Key| indexes.partition_point(|index| *index < self.shard_of(key));
         if self.is_outdated(accounts) || positions.iter().any(|position| self.lacks_slots(now, position)) {
             return None;
         }
 
-        let mut draws = SmallVec::<[u64; 4]>::new();
+        let mut draws = SmallVec::<u64, 4>::new();
         for (charge, position) in charges.iter().zip(positions) {
             let shard: &Shard = &locked[place_of(position.id.key)];
             draws.push(shard.check(now, accounts, position, charge)?);

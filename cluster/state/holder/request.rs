@@ -206,7 +206,7 @@ impl Ticket {
 }
 
 /// One per charge, in their order.
-pub type Tickets = SmallVec<[Ticket; 2]>;
+pub type Tickets = SmallVec<Ticket, 2>;
 
 pub type Decision = Result<Tickets, HolderRejection>;
 

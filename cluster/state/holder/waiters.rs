@@ -38,7 +38,7 @@ struct Waiter {
     arrival: Arrival,
     recheck_at: BootNs,
     /// The cells in which the request is parked, with the amounts that it adds to their `wanted`.
-    cells: SmallVec<[(AccountId, u64); 2]>,
+    cells: SmallVec<(AccountId, u64), 2>,
 }
 
 #[derive(Debug)]
@@ -174,7 +174,7 @@ impl Waiters {
         &mut self,
         id: WaiterId,
         cells: &mut Cells,
-    ) -> Option<(Arc<WaitingRequest>, SmallVec<[AccountId; 2]>)> {
+    ) -> Option<(Arc<WaitingRequest>, SmallVec<AccountId, 2>)> {
         let waiter = self.by_id.get_mut(&id)?;
         self.timers.remove(&(waiter.recheck_at, id));
         self.unready.remove(&id);

@@ -54,7 +54,7 @@ impl From<&Bucket> for BucketV1 {
 impl From<BucketV1> for Bucket {
     fn from(it: BucketV1) -> Self {
         let lease = |(session, lid, out, exp, booked)| Lease { session, lid, out, exp, booked };
-        let leases: SmallVec<_> = it.leases.into_iter().map(lease).collect();
+        let leases: SmallVec<_, _> = it.leases.into_iter().map(lease).collect();
         Self {
             central: it.central,
             rem: it.rem,

@@ -50,7 +50,7 @@ pub struct Bucket {
     /// The limit table that it was last advanced with.
     pub(crate) revision: Revision,
     /// At most one per session.
-    pub(crate) leases: SmallVec<[Lease; 1]>,
+    pub(crate) leases: SmallVec<Lease, 1>,
     /// At most one per session. Their bursts count as leased tokens.
     pub(crate) shares: Box<[RateShare]>,
     /// Boxed, because few buckets have one.

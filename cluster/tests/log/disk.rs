@@ -108,31 +108,34 @@ fn at(offset: u64) -> usize {
 }
 
 impl redb::StorageBackend for Handle {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.disk.0.lock().view.len() as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let platter = self.disk.0.lock();
         let found = platter.view.get(at(offset)..at(offset) + out.len());
         out.copy_from_slice(found.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.change(|platter| {
             platter.view.resize(at(len), 0);
             platter.pending.push(Pending::Len(at(len)));
-        })
+        })?;
+        Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.change(|platter| {
             platter.durable = platter.view.clone();
             platter.pending.clear();
-        })
+        })?;
+        Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         self.change(|platter| {
             put(&mut platter.view, at(offset), data);
             platter.pending.push(Pending::Write(at(offset), data.to_vec()));
-        })
+        })?;
+        Ok(())
     }
 }

@@ -391,7 +391,7 @@ fn options(text_bytes: usize, documents_max: usize, nodes_max: usize) -> serde_s
         strict_booleans: true,
         null_as_string: true,
         leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
+        allow_numeric_underscores: false,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         with_snippet: false,
     }

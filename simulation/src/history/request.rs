@@ -95,7 +95,9 @@ impl Target {
         for (name, value) in inputs {
             let name =
                 HeaderName::try_from(format!("{INPUT_PREFIX}{name}")).expect("a plan's input is valid");
-            target.headers.insert(name, HeaderValue::try_from(value).expect("a plan's input is valid"));
+            target
+                .headers
+                .insert(name, HeaderValue::from_bytes(value.as_bytes()).expect("a plan's input is valid"));
         }
         target
     }

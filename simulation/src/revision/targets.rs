@@ -205,13 +205,13 @@ pub fn with_conditions(route: &Route) -> Option<Target> {
     let conditions = &route.matches;
     let mut headers = HeaderMap::new();
     for (name, value) in examples(&conditions.headers)? {
-        headers.insert(HeaderName::try_from(name).ok()?, value.parse().ok()?);
+        headers.insert(HeaderName::try_from(name).ok()?, value.as_bytes().try_into().ok()?);
     }
 
     let cookies =
         Vec::from_iter(examples(&conditions.cookies)?.iter().map(|(name, value)| format!("{name}={value}")));
     if !cookies.is_empty() {
-        headers.append(COOKIE, cookies.join("; ").parse().ok()?);
+        headers.append(COOKIE, cookies.join("; ").into_bytes().try_into().ok()?);
     }
 
     let query = serde_urlencoded::to_string(examples(&conditions.query)?).ok()?;

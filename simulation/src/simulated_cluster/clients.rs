@@ -275,7 +275,7 @@ impl Client {
         let mut request = Request::builder()
             .method(target.method.as_str())
             .uri(uri)
-            .header("host", &target.host)
+            .header("host", target.host.as_bytes())
             .header(*number_header, number);
         for (name, value) in &target.headers {
             request = request.header(name, value);

@@ -21,7 +21,7 @@ impl Operator {
         if ports.is_empty() {
             return;
         }
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             let probe = self.probe_listeners(self.member(turn), &ports);
             if let Ok(Some(event)) = tokio::time::timeout(POLL_TIMEOUT, probe).await {
                 self.recorder.count("listener probes", 1);

@@ -48,13 +48,13 @@ pub fn decide(issuer: &str, headers: &HeaderMap) -> Builder {
     };
 
     let mut approval = Response::builder()
-        .header(TENANT_HEADER, session.tenant)
-        .header(CLIENT_HEADER, session.client)
-        .header(SCOPE_HEADER, session.scopes.join(" "));
+        .header(TENANT_HEADER, session.tenant.as_bytes())
+        .header(CLIENT_HEADER, session.client.as_bytes())
+        .header(SCOPE_HEADER, session.scopes.join(" ").into_bytes());
     for (name, values) in session.custom {
         // No real service could return such a claim either.
         let Ok(name) = header::HeaderName::try_from(name) else { continue };
-        let Ok(values) = header::HeaderValue::try_from(values.join(",")) else { continue };
+        let Ok(values) = header::HeaderValue::try_from(values.join(",").into_bytes()) else { continue };
         approval = approval.header(name, values);
     }
     approval

@@ -41,7 +41,7 @@ impl Operator {
     }
 
     async fn reconnect(self, client: u64) {
-        for turn in 0.. {
+        for turn in 0..u64::MAX {
             let place = (client + turn) as usize;
             let connection = turn * CLIENTS + client;
             // Rejected and broken connections are ordinary here.

@@ -70,7 +70,10 @@ impl fmt::Debug for VerifyKey {
 impl VerifyKey {
     /// An HS256 key.
     pub fn secret(secret: &Secret) -> Self {
-        Self { algorithm: Algorithm::HS256, key: DecodingKey::from_secret(secret.expose()) }
+        Self {
+            algorithm: Algorithm::HS256,
+            key: DecodingKey::from_secret(secret.expose()).expect("a secret is never empty"),
+        }
     }
 
     /// A public key from PEM text (`PUBLIC KEY` of RFC 7468, for RSA also `RSA PUBLIC KEY`).

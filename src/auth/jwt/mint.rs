@@ -60,7 +60,7 @@ pub fn mint(secret: &[u8], grant: &Grant<'_>, now: UnixMs) -> Result<String, Sec
 /// Signs any header and payload.
 pub fn sign(secret: &Secret, header: &str, payload: &str) -> Result<String, SecretError> {
     let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
-    let key = EncodingKey::from_secret(secret.expose());
+    let key = EncodingKey::from_secret(secret.expose()).map_err(SecretError::Signing)?;
     let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, jsonwebtoken::Algorithm::HS256)
         .map_err(SecretError::Signing)?;
     Ok(format!("{signed}.{signature}"))

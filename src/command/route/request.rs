@@ -89,11 +89,11 @@ impl Request {
         let target: Uri = target.parse().map_err(|source| RequestError::Target { target, source })?;
 
         let mut request = http::Request::builder().method(self.method.as_str()).uri(target);
-        request = request.header(http::header::HOST, host);
+        request = request.header(http::header::HOST, host.as_bytes());
         for header in &self.headers {
             let (name, value) =
                 header.split_once(':').ok_or_else(|| RequestError::Header { header: header.clone() })?;
-            request = request.header(name.trim(), value.trim());
+            request = request.header(name.trim(), value.trim().as_bytes());
         }
         let (parts, ()) = request.body(())?.into_parts();
 

@@ -23,7 +23,7 @@ impl Monitor {
             let mut lacks_secret = false;
             // A node that has just started is not ready, which is not worth a warning.
             self.node.world.clock.sleep(CHECK_INTERVAL).await;
-            for check in 0_u64.. {
+            for check in 0..u64::MAX {
                 if (lacks_secret || check.is_multiple_of(CHECKS_PER_SECRET_CHECK))
                     && let Some(errors) = self.own_secret_errors().await
                 {

@@ -133,8 +133,7 @@ impl Disk for Files {
         make_dir(dir)?;
         let file = open_or_create(&path)?;
         sync_dir(dir)?;
-        let backend = redb::backends::FileBackend::new(file).map_err(io::Error::other)?;
-        Ok(Box::new(backend))
+        Ok(Box::new(redb::backends::FileBackend::new(file)))
     }
 
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {

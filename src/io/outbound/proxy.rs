@@ -63,7 +63,7 @@ impl Proxy {
 
     fn parse(text: &str) -> Option<Self> {
         let proxy =
-            Matcher::builder().all(text).build().intercept(&Uri::from_static("http://any.invalid/"))?;
+            Matcher::builder().all(text).build_lossy().intercept(&Uri::from_static("http://any.invalid/"))?;
         let is_secure = match proxy.uri().scheme_str()? {
             "https" => true,
             "http" => false,
@@ -123,7 +123,7 @@ fn is_exempt(url: &WebUrl, no_proxy: &str) -> bool {
             if entry.parse::<IpAddr>().is_ok() { entry } else { entry.strip_suffix(&port).unwrap_or(entry) };
         entries.push(host.trim_start_matches('*').trim_matches(['[', ']']));
     }
-    let matcher = Matcher::builder().all("any.invalid").no(entries.join(",")).build();
+    let matcher = Matcher::builder().all("any.invalid").no(entries.join(",")).build_lossy();
     format!("http://{}/", host_and_port(url))
         .parse::<Uri>()
         .is_ok_and(|uri| matcher.intercept(&uri).is_none())

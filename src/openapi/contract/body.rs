@@ -42,7 +42,7 @@ struct FormRule {
 pub struct BodyCheck {
     operation: usize,
     /// The indexes of the closest media types. The body must be valid for one of them.
-    media_types: SmallVec<[usize; 2]>,
+    media_types: SmallVec<usize, 2>,
     syntax: Syntax,
 }
 
@@ -137,9 +137,9 @@ impl BodyRule {
         Ok(Some(BodyCheck { operation, media_types, syntax }))
     }
 
-    fn closest(&self, sent: &str) -> Option<SmallVec<[usize; 2]>> {
+    fn closest(&self, sent: &str) -> Option<SmallVec<usize, 2>> {
         if let Some(exact) = self.content.iter().position(|rule| rule.name == sent) {
-            return Some(smallvec::smallvec![exact]);
+            return Some(SmallVec::from([exact]));
         }
         let specificity = |index: usize| Body::specificity(&self.content[index].name, sent);
         let highest = (0..self.content.len()).filter_map(specificity).max()?;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use config::contract::Tolerance;
 use message::rejection::InputError;
 use serde_json::Number;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::instance::{self, Instance};
 use super::shapes::{Shape, Type};
@@ -30,7 +30,7 @@ pub(super) enum Content<'t> {
 #[derive(Default)]
 pub(super) struct Field<'t> {
     /// One for each occurrence of its key.
-    values: SmallVec<[Content<'t>; 1]>,
+    values: SmallVec<Content<'t>, 1>,
     /// Whether it was written as a list, even with one item or none.
     is_list: bool,
     children: BTreeMap<String, Field<'t>>,
@@ -68,7 +68,7 @@ pub(super) fn subscripts(mut rest: &str) -> impl Iterator<Item = &str> {
 
 impl<'t> Field<'t> {
     pub fn scalar(text: &'t str) -> Self {
-        Self { values: smallvec![Content::Text(text.into())], ..Self::default() }
+        Self { values: SmallVec::from([Content::Text(text.into())]), ..Self::default() }
     }
 
     pub fn list(items: impl IntoIterator<Item = Cow<'t, str>>) -> Self {
@@ -87,7 +87,7 @@ impl<'t> Field<'t> {
         value: Content<'t>,
         names_left: &mut usize,
     ) -> Result<(), InputError> {
-        let path: SmallVec<[&str; 4]> = path.into_iter().take(DEPTH_MAX + 1).collect();
+        let path: SmallVec<&str, 4> = path.into_iter().take(DEPTH_MAX + 1).collect();
         if path.len() > DEPTH_MAX {
             return Err(InputError::new("", "is nested too deeply"));
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode_str;
 use smallvec::SmallVec;
 
-pub(super) type Segments<'p> = SmallVec<[Cow<'p, str>; 8]>;
+pub(super) type Segments<'p> = SmallVec<Cow<'p, str>, 8>;
 
 pub(super) fn split(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
     // For short segments, a predicate is faster than the search for a `char`.

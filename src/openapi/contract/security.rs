@@ -85,7 +85,7 @@ impl SecurityPolicy {
         &self,
         alternatives: &[Requirement],
         presented: &[Presented],
-    ) -> Result<SmallVec<[usize; 2]>, Rejection> {
+    ) -> Result<SmallVec<usize, 2>, Rejection> {
         if let Some(used) =
             alternatives.iter().find_map(|requirement| self.assign(requirement, presented, true))
         {
@@ -127,7 +127,7 @@ impl SecurityPolicy {
         requirement: &Requirement,
         presented: &[Presented],
         checks_scopes: bool,
-    ) -> Option<SmallVec<[usize; 2]>> {
+    ) -> Option<SmallVec<usize, 2>> {
         let mut used = SmallVec::new();
         for (scheme, rule) in self.rules(requirement) {
             let index = presented.iter().enumerate().position(|(index, credential)| {

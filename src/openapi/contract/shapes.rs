@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::{Api, elements, members, strings};
 
@@ -78,7 +78,7 @@ impl Shapes {
     }
 
     pub fn get(&self, id: ShapeId) -> Shape<'_> {
-        Shape { all: &self.nodes, indexes: smallvec![id.0] }
+        Shape { all: &self.nodes, indexes: SmallVec::from([id.0]) }
     }
 }
 
@@ -110,7 +110,7 @@ impl Node {
 /// The union of the schemas that can apply to one value.
 pub(super) struct Shape<'s> {
     all: &'s [Node],
-    indexes: SmallVec<[usize; 2]>,
+    indexes: SmallVec<usize, 2>,
 }
 
 impl<'s> Shape<'s> {
@@ -120,7 +120,7 @@ impl<'s> Shape<'s> {
     }
 
     fn below(&self, select: impl Fn(&'s Node) -> &'s Vec<usize>) -> Self {
-        let mut indexes: SmallVec<[usize; 2]> = self.nodes().flat_map(select).copied().collect();
+        let mut indexes: SmallVec<usize, 2> = self.nodes().flat_map(select).copied().collect();
         indexes.sort_unstable();
         indexes.dedup();
         Self { all: self.all, indexes }

@@ -167,10 +167,10 @@ fn redirect(status: StatusCode, address: &str, cookies: Vec<String>) -> Response
 
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Ok(address) = HeaderValue::try_from(address) {
+    if let Ok(address) = HeaderValue::from_bytes(address.as_bytes()) {
         headers.insert(header::LOCATION, address);
     }
-    for cookie in cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()) {
+    for cookie in cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie.into_bytes()).ok()) {
         headers.append(header::SET_COOKIE, cookie);
     }
     response

@@ -21,7 +21,8 @@ pub(crate) fn add(access: &Access, rejection: &Rejection, headers: &mut HeaderMa
     }
     let realm = settings.realm.replace('\\', "\\\\").replace('"', "\\\"");
     if !is_forbidden
-        && let Ok(challenge) = HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
+        && let Ok(challenge) =
+            HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\"").into_bytes())
     {
         headers.append(WWW_AUTHENTICATE, challenge);
     }

@@ -145,7 +145,7 @@ fn grpc_code(rejection: &Rejection) -> GrpcCode {
 /// `Proxy-Status`, and `Connection: close` if the request body stays unread.
 fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
     let mut put = |name: HeaderName, value: String| {
-        if let Ok(value) = HeaderValue::try_from(value) {
+        if let Ok(value) = HeaderValue::try_from(value.into_bytes()) {
             headers.insert(name, value);
         }
     };

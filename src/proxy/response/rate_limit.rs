@@ -9,6 +9,7 @@ mod lists;
 mod policy;
 
 use std::cmp::Reverse;
+use std::fmt::NumBuffer;
 
 use bytes::BytesMut;
 use config::amount::Unit;
@@ -45,7 +46,7 @@ const INTEGER_MAX: u64 = 999_999_999_999_999;
 
 /// The limits that a response advertises. Shadow and unlimited quotas are not among them.
 #[derive(Debug, Default)]
-pub struct Limits<'q>(SmallVec<[Advertised<'q>; 4]>);
+pub struct Limits<'q>(SmallVec<Advertised<'q>, 4>);
 
 /// Amounts of money are in millionths: the headers have only integers, and billionths would not fit them.
 #[derive(Clone, Copy, Debug)]
@@ -271,7 +272,7 @@ fn join(headers: &mut HeaderMap, name: HeaderName, lines: Vec<HeaderValue>) {
 /// - `prefix`: `;name=`.
 fn parameter(text: &mut BytesMut, prefix: &str, value: u64) {
     text.extend_from_slice(prefix.as_bytes());
-    text.extend_from_slice(itoa::Buffer::new().format(value.min(INTEGER_MAX)).as_bytes());
+    text.extend_from_slice(value.min(INTEGER_MAX).format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 /// `origin_s` is added to the seconds until the reset.

@@ -28,8 +28,8 @@ pub use self::llm_queue::ModelCharges;
 use super::StepServices;
 
 /// The charges of one request in token buckets.
-pub type Charges = SmallVec<[Charge; 3]>;
-type AccountCharges = SmallVec<[AccountCharge; 2]>;
+pub type Charges = SmallVec<Charge, 3>;
+type AccountCharges = SmallVec<AccountCharge, 2>;
 
 /// Token buckets that were charged atomically. Kept only for the admission stamp.
 #[derive(Debug)]

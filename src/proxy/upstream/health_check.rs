@@ -41,7 +41,7 @@ pub fn request(check: &HealthCheck) -> Option<Request<ClientBody>> {
 /// The check's `Host`, or else that of `target`. `None`: the host is not valid in a request.
 pub fn host(check: &HealthCheck, target: &Address) -> Option<HeaderValue> {
     match &check.host {
-        Some(host) => HeaderValue::try_from(host).ok(),
+        Some(host) => HeaderValue::from_bytes(host.as_bytes()).ok(),
         None => target.host_header.clone(),
     }
 }

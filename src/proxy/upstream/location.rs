@@ -46,7 +46,7 @@ pub(super) fn rewrite(
             _ => continue,
         };
         if let Ok(rewritten) =
-            HeaderValue::try_from(format!("{delay}{origin}{}", public_target(target, route)))
+            HeaderValue::try_from(format!("{delay}{origin}{}", public_target(target, route)).into_bytes())
         {
             *value = rewritten;
         }

@@ -452,7 +452,7 @@ fn replace_credentials(
     credential::remove(&access.locations, forwarded_sources, parts);
     if settings.forward_credential
         && let Some(token) = session_token
-        && let Ok(bearer) = HeaderValue::try_from(format!("Bearer {token}"))
+        && let Ok(bearer) = HeaderValue::try_from(format!("Bearer {token}").into_bytes())
     {
         parts.headers.insert(header::AUTHORIZATION, bearer);
     }

@@ -14,7 +14,7 @@ use super::rule::{AccountCharge, AccountRule, AccountStatus};
 #[derive(Debug)]
 #[must_use]
 pub struct AccountReservation {
-    holds: SmallVec<[AccountHold; 1]>,
+    holds: SmallVec<AccountHold, 1>,
 }
 
 impl AccountReservation {
@@ -53,7 +53,7 @@ impl AccountReservation {
     }
 
     /// Admits the request. Returns one hold per charge, in their order.
-    pub fn admit(mut self) -> SmallVec<[AccountHold; 1]> {
+    pub fn admit(mut self) -> SmallVec<AccountHold, 1> {
         self.holds.iter_mut().for_each(|hold| hold.is_admitted = true);
         self.holds
     }

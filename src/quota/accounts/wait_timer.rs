@@ -16,7 +16,7 @@ pub(super) struct WaitTimer<'a> {
     shared: &'a Shared,
     since: BootNs,
     /// The quotas that the request lacked when it began to wait, each once.
-    quotas: SmallVec<[&'a QuotaName; 2]>,
+    quotas: SmallVec<&'a QuotaName, 2>,
 }
 
 impl<'a> WaitTimer<'a> {

@@ -195,7 +195,7 @@ impl LeaseClient {
 
     /// Puts a request into the queues of the charges at the indexes `lacking`, and removes it from all
     /// others.
-    fn move_to_queues(&mut self, id: WaiterId, lacking: SmallVec<[usize; 4]>) {
+    fn move_to_queues(&mut self, id: WaiterId, lacking: SmallVec<usize, 4>) {
         let Some(waiter) = self.waiters.by_id.get_mut(&id) else { return };
 
         for (index, charge) in waiter.charges.iter().enumerate() {

@@ -19,7 +19,7 @@ use crate::rule::{Charge, ChargeIndexes};
 pub struct WaiterId(pub u64);
 
 /// The charges of one request.
-pub type Charges = SmallVec<[Charge; 4]>;
+pub type Charges = SmallVec<Charge, 4>;
 
 /// What may pay for a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +67,9 @@ pub struct Waiter {
     /// An index in `charges`, and the expiry of the leader's last rejection of that charge.
     pub(crate) rejected: Option<(usize, BootNs)>,
     /// Indexes in `charges` of the keys whose queues it is in.
-    pub(crate) lacking: SmallVec<[usize; 4]>,
+    pub(crate) lacking: SmallVec<usize, 4>,
     /// The same for all queues that it has been in.
-    pub(crate) waited_for: SmallVec<[usize; 4]>,
+    pub(crate) waited_for: SmallVec<usize, 4>,
     /// When the node received the request.
     pub(crate) received: BootNs,
     /// When it began to wait for tokens.

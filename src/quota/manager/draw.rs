@@ -26,7 +26,7 @@ impl QuotaManager {
         mut reservation: Reservation<impl Deref<Target = Entry>>,
         entry_of: &dyn Fn(usize) -> Option<&'a Arc<Entry>>,
     ) -> Option<Admission> {
-        let mut wanted: SmallVec<[Draw; 3]> = SmallVec::new();
+        let mut wanted: SmallVec<Draw, 3> = SmallVec::new();
         for index in to_draw {
             let charge = &charges[*index];
             let lease = match entry_of(*index) {

@@ -53,7 +53,7 @@ impl QuotaManager {
         count_rejection: fn(&Counts),
     ) -> Option<Result<Admission, QuotaError>> {
         let entries = self.shared.entries.pin();
-        let mut keys: SmallVec<[ChargedKey<'_>; 4]> = SmallVec::new();
+        let mut keys: SmallVec<ChargedKey<'_>, 4> = SmallVec::new();
         for charge in charges {
             let entry = entries.get(&charge.key);
             let uses_rate_share =

@@ -215,7 +215,7 @@ impl QuotaKey {
         let identity = request.identity;
         // Claims, headers and the model go by their position in the key. A claim or header with several
         // values counts as missing.
-        let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
+        let mut others = SmallVec::<Option<Cow<'_, str>>, 2>::new();
         let mut computed = self.values.iter();
         for part in &self.quota.key {
             let value = match part {

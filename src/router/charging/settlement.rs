@@ -40,7 +40,7 @@ const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(100);
 pub struct Settlement {
     request: RequestId,
     /// The accounts, in the configuration's order.
-    accounts: SmallVec<[AccountLine; 1]>,
+    accounts: SmallVec<AccountLine, 1>,
     buckets: Vec<BucketGroup>,
     metered: Option<Box<Metering>>,
     shadow_rejections: Vec<QuotaName>,
@@ -175,7 +175,7 @@ impl Settlement {
     /// Refunds what the request has reserved in the quotas of `phase`, which are about to be charged for
     /// another model.
     pub fn refund(&mut self, phase: &ChargePhase) {
-        self.accounts.retain(|account| {
+        self.accounts.retain_mut(|account| {
             if !phase.has(&account.line.cost.quota) {
                 return true;
             }

@@ -54,7 +54,9 @@ impl Direct {
 
                 let mut response = Response::new(Bytes::new());
                 *response.status_mut() = *status;
-                if let Ok(location) = HeaderValue::try_from(location(redirect, matched, request)?) {
+                if let Ok(location) =
+                    HeaderValue::try_from(location(redirect, matched, request)?.into_bytes())
+                {
                     response.headers_mut().insert(header::LOCATION, location);
                 }
                 response
@@ -97,7 +99,9 @@ fn static_response(respond: &Respond) -> Result<(StatusCode, Bytes, Option<Heade
     let status = Some(respond.status).filter(|status| Respond::STATUSES.contains(status));
     let status = status_of(status, respond.status)?;
     let content_type = match &respond.content_type {
-        Some(text) => HeaderValue::from_str(text).map_err(|_| RouteError::invalid("content type", text))?,
+        Some(text) => {
+            HeaderValue::from_bytes(text.as_bytes()).map_err(|_| RouteError::invalid("content type", text))?
+        }
         None => TEXT,
     };
     let content_type = (!respond.body.is_empty()).then_some(content_type);

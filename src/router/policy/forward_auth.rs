@@ -123,7 +123,7 @@ impl ForwardAuthRule {
         let method = forward_auth.effective_method();
         let method = method.parse().map_err(|_| RouteError::invalid("method", method))?;
         let value = |value: &String| {
-            HeaderValue::try_from(value).map_err(|_| RouteError::invalid("header value", value))
+            HeaderValue::from_bytes(value.as_bytes()).map_err(|_| RouteError::invalid("header value", value))
         };
         let host = forward_auth.host.as_ref().map(value).transpose()?;
         let mut headers = HeaderMap::new();
@@ -266,7 +266,7 @@ impl ForwardAuthRule {
         ];
         for (name, value) in values {
             headers.remove(&name);
-            if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
+            if let Some(Ok(value)) = value.map(String::into_bytes).map(HeaderValue::try_from) {
                 headers.insert(name, value);
             }
         }

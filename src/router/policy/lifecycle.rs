@@ -34,7 +34,7 @@ impl LifecycleRule {
     pub fn compile(lifecycle: &Lifecycle) -> Result<Self, RouteError> {
         let Lifecycle { version, deprecated, sunset, info, successor } = lifecycle;
         let value = |text: String| {
-            HeaderValue::try_from(&text).map_err(|_| RouteError::invalid("header value", &text))
+            HeaderValue::from_bytes(text.as_bytes()).map_err(|_| RouteError::invalid("header value", &text))
         };
         let link_to = |address: &str, relation: &str| format!("<{address}>; rel=\"{relation}\"");
 

@@ -112,7 +112,7 @@ impl ErrorBody {
         Ok(Self {
             problems: Vec::new(),
             statuses: Vec::new(),
-            content_type: HeaderValue::from_str(content_type)
+            content_type: HeaderValue::from_bytes(content_type.as_bytes())
                 .map_err(|_| RouteError::invalid("content type", content_type))?,
             parts: template_parts(body).map_err(|name| RouteError::invalid("placeholder", name))?,
         })

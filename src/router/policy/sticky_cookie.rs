@@ -104,5 +104,5 @@ pub fn start_session(
     if settings.secure || scheme == Scheme::Https {
         cookie += "; Secure";
     }
-    HeaderValue::try_from(cookie).ok()
+    HeaderValue::try_from(cookie.into_bytes()).ok()
 }

@@ -70,7 +70,7 @@ impl Target {
             self.uri = redacted.parse().or_else(|_| path.parse()).unwrap_or_default();
         }
         self.referer = self.referer.take().and_then(|referer| {
-            redact_url(&String::from_utf8_lossy(referer.as_bytes()), parameters).try_into().ok()
+            redact_url(&String::from_utf8_lossy(referer.as_bytes()), parameters).into_bytes().try_into().ok()
         });
     }
 }

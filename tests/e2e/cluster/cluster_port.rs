@@ -133,7 +133,7 @@ impl Victim<'_> {
         let ca = std::fs::read(self.cluster.folder.path().join("pki/ca.pem")).expect("created");
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(&ca).expect("a certificate")).expect("a CA");
-        let config = ClientConfig::builder()
+        let config = crate::support::tls_client()
             .with_root_certificates(roots)
             .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
             .expect("they belong together");

@@ -48,9 +48,7 @@ fn pem(folder: &Path, name: &str) -> Vec<u8> {
 fn tls(folder: &Path, alpn: &str, with_certificate: bool) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&pem(folder, "ca.pem")).expect("a CA")).expect("a good CA");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.expect("it has both versions").with_root_certificates(roots);
+    let builder = crate::support::tls_client().with_root_certificates(roots);
     let mut config = if with_certificate {
         let chain = vec![CertificateDer::from_pem_slice(&pem(folder, "node-1.pem")).expect("a certificate")];
         let key = PrivateKeyDer::from_pem_slice(&pem(folder, "node-1.key")).expect("a key");

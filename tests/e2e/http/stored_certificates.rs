@@ -6,14 +6,14 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::{ClientConnection, RootCertStore};
 
 use crate::support::{Cluster, GATEWAY, assert_fails, loopback, ok, port, quorumgate};
 
 fn is_verified(ca: &str, port: u16, host: &'static str) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).expect("PEM")).expect("a CA");
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = crate::support::tls_client().with_root_certificates(roots).with_no_client_auth();
     let mut client =
         ClientConnection::new(Arc::new(config), host.try_into().expect("a name")).expect("a client");
     client.complete_io(&mut TcpStream::connect(loopback(port)).expect("the node listens")).is_ok()

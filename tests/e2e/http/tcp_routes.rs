@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::{ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 use socket2::SockRef;
 
@@ -85,10 +85,7 @@ access_log: {{file: access.log}}\n"
         let ca = std::fs::read(self.cluster.folder.path().join("pki/ca.pem")).expect("it was written");
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(&ca).expect("a certificate")).expect("a CA");
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config =
-            builder.expect("it has both versions").with_root_certificates(roots).with_no_client_auth();
+        let config = crate::support::tls_client().with_root_certificates(roots).with_no_client_auth();
         ClientConnection::new(Arc::new(config), ServerName::try_from(name).expect("a name")).expect("valid")
     }
 }

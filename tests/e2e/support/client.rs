@@ -107,3 +107,9 @@ fn dechunk(mut text: &str) -> String {
     }
     body
 }
+
+pub fn tls_client() -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::WantsVerifier> {
+    let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = rustls::ClientConfig::builder_with_provider(provider);
+    builder.with_safe_default_protocol_versions().expect("the provider supports them")
+}

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use world::{Disk, ReadFile, TempFile};
 
 use crate::machine::disk::store::{Store, range};
@@ -192,19 +192,19 @@ impl OpenStore {
 }
 
 impl StorageBackend for OpenStore {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let inner = self.handle.disk.inner();
         inner.reads(self.handle.process)?;
         Ok(inner.stores.get(&self.path).ok_or_else(|| self.gone())?.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let inner = self.handle.disk.inner();
         inner.reads(self.handle.process)?;
-        inner.stores.get(&self.path).ok_or_else(|| self.gone())?.read(offset, out)
+        Ok(inner.stores.get(&self.path).ok_or_else(|| self.gone())?.read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let len = usize::try_from(len).map_err(io::Error::other)?;
         let mut inner = self.handle.disk.inner();
         inner.changes(self.handle.process, true)?;
@@ -212,7 +212,7 @@ impl StorageBackend for OpenStore {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut inner = self.handle.disk.inner();
         let lost_pages = if inner.fail_after == Some(0) { inner.lost_pages } else { None };
         inner.changes(self.handle.process, false)?;
@@ -221,16 +221,16 @@ impl StorageBackend for OpenStore {
         if let Some(pages) = lost_pages {
             store.fail_sync(pages);
             inner.counts.lossy_syncs += 1;
-            return Err(inner.fail());
+            return Err(inner.fail().into());
         }
         store.sync();
         inner.synced();
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
         let mut inner = self.handle.disk.inner();
         inner.changes(self.handle.process, true)?;
-        inner.stores.get_mut(&self.path).ok_or_else(|| self.gone())?.write(offset, bytes)
+        Ok(inner.stores.get_mut(&self.path).ok_or_else(|| self.gone())?.write(offset, bytes)?)
     }
 }

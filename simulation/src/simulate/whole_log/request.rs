@@ -109,7 +109,7 @@ impl<'e> LoggedRequest<'e> {
             let request = http::Request::builder()
                 .method(self.entry.method.as_str())
                 .uri(self.entry.path.as_ref().unwrap_or(&target.path))
-                .header(http::header::HOST, &target.host);
+                .header(http::header::HOST, target.host.as_bytes());
             let (parts, ()) = request.body(()).ok()?.into_parts();
 
             let scheme = Scheme::Http;

@@ -38,8 +38,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
         if bufs.iter().map(|buf| buf.len()).sum::<usize>() > COPY_BYTES_MAX {
             return Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
         }
-        let mut joined = SmallVec::<[u8; COPY_BYTES_MAX]>::new();
-        bufs.iter().for_each(|buf| joined.extend_from_slice(buf));
+        let mut joined = SmallVec::<u8, COPY_BYTES_MAX>::new();
+        bufs.iter().for_each(|buf| joined.extend_from_slice_copy(buf));
         self.poll_write(cx, &joined)
     }
 

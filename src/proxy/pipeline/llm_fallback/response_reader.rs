@@ -121,7 +121,7 @@ pub(super) fn with_model_headers(mut reply: Reply, model: Option<&str>) -> Reply
     let headers = reply.response.headers_mut();
     provider_headers::clean_response(headers);
     headers.remove(COST);
-    if let Some(model) = model.and_then(|model| HeaderValue::from_str(model).ok()) {
+    if let Some(model) = model.and_then(|model| HeaderValue::from_bytes(model.as_bytes()).ok()) {
         headers.insert(MODEL, model);
     }
     reply

@@ -96,7 +96,9 @@ impl Routed {
 
         let new_cookies =
             renewed.cookies(cipher, &login.id, &self.received.visit(), services.world.rng.as_ref())?;
-        cookies.extend(new_cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok()));
+        cookies.extend(
+            new_cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie.into_bytes()).ok()),
+        );
         self.session = Some(Box::new(renewed));
         Ok(())
     }

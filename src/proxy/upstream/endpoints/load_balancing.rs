@@ -15,7 +15,7 @@ pub struct Candidate {
     pub id: u64,
 }
 
-pub type Candidates = SmallVec<[Candidate; 8]>;
+pub type Candidates = SmallVec<Candidate, 8>;
 
 /// The candidate with the lowest load for its weight. Ties are broken by weighted round robin; `turn`
 /// increases with each request.

@@ -46,7 +46,7 @@ impl Endpoints {
             due.eject_outliers = now.plus(Duration::from_secs(1));
             for latency_us in addresses.iter().map(|it| &it.state.latency_us) {
                 // Decay, so that one slow response does not keep requests away forever.
-                latency_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |us| Some(us - us / 8)).ok();
+                latency_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |us| Some(us - us / 8)).ok();
             }
             self.eject_outliers(&addresses, now);
         }

@@ -27,9 +27,8 @@ impl RetryBudget {
 
     /// Withdraws one retry, if the balance allows it.
     pub fn spend(&self) -> bool {
-        let spent = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |balance| balance.checked_sub(1_000_000));
+        let spent =
+            self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |balance| balance.checked_sub(1_000_000));
         spent.is_ok()
     }
 }

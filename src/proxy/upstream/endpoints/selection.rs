@@ -24,7 +24,7 @@ pub struct EndpointConstraints {
     /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub key: Option<u64>,
     /// The ids of the addresses that were already tried.
-    pub tried: SmallVec<[u64; 2]>,
+    pub tried: SmallVec<u64, 2>,
     /// The request cannot be retried if its connection turns out to be closed, so it needs a new or very
     /// recently used one.
     pub is_unrepeatable: bool,

@@ -1,6 +1,7 @@
 //! Encodes a request and writes it. The framing always comes from the body, never from a header that may
 //! disagree with it.
 
+use std::fmt::NumBuffer;
 use std::io::{self, ErrorKind, IoSlice, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -92,7 +93,7 @@ impl RequestWriter {
             // A request without a body gets `Content-Length: 0` only if it had a framing header.
             Some(0) if !has_framing_header => {}
             Some(length) => {
-                encode_header(out, "content-length", itoa::Buffer::new().format(length).as_bytes())
+                encode_header(out, "content-length", length.format_into(&mut NumBuffer::new()).as_bytes())
             }
             None => encode_header(out, "transfer-encoding", b"chunked"),
         }

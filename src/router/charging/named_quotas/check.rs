@@ -33,9 +33,9 @@ pub struct Check {
     pub(super) scheme: KeyScheme,
     pub purpose: Purpose,
     /// In the caller's order.
-    pub entries: SmallVec<[CheckEntry; 2]>,
+    pub entries: SmallVec<CheckEntry, 2>,
     /// For each descriptor of a call from Envoy, its index in `entries`. `None`: it is unlimited.
-    pub descriptors: SmallVec<[Option<usize>; 2]>,
+    pub descriptors: SmallVec<Option<usize>, 2>,
     pub phase: ChargePhase,
     /// The quotas with a cost of 0. Each reserves its smallest amount, which must be refunded.
     pub probes: ChargePhase,

@@ -60,10 +60,10 @@ impl<'a> Example<'a> {
     fn with_conditions(both: [&'a Match; 2]) -> Option<Self> {
         let mut headers = HeaderMap::new();
         for (name, value) in values(both.map(|route| &route.headers)) {
-            headers.append(HeaderName::try_from(name).ok()?, value.try_into().ok()?);
+            headers.append(HeaderName::try_from(name).ok()?, value.as_bytes().try_into().ok()?);
         }
         for (name, value) in values(both.map(|route| &route.cookies)) {
-            headers.append(COOKIE, format!("{name}={value}").try_into().ok()?);
+            headers.append(COOKIE, format!("{name}={value}").into_bytes().try_into().ok()?);
         }
 
         let is_common = |address: &IpAddr| {

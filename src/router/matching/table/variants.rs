@@ -31,7 +31,7 @@ use crate::matching::match_input::MatchInput;
 #[derive(Debug, Default)]
 pub(crate) struct Exposure {
     /// The sorted numbers of its upstreams. Upstreams with the same endpoints have the same number.
-    services: SmallVec<[usize; 1]>,
+    services: SmallVec<usize, 1>,
     rivals: Rivals,
     /// Whether one of its quotas counts each route separately.
     pub(crate) has_quota_by_route: bool,

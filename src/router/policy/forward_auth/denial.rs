@@ -51,7 +51,7 @@ fn login_location(login_url: &str, rule: &RouteRule, received: &Received) -> Opt
     let url = format!("{}://{}{path}", received.scheme().as_str(), host.to_str().ok()?);
     let escaped = |text: &str| utf8_percent_encode(text, PARAMETER_ESCAPES).to_string();
     let location = login_url.replace("{path}", &escaped(&path)).replace("{url}", &escaped(&url));
-    HeaderValue::try_from(location).ok()
+    HeaderValue::try_from(location.into_bytes()).ok()
 }
 
 fn redirect(location: HeaderValue, denial: &Response<Bytes>) -> Response<Bytes> {

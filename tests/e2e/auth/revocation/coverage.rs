@@ -68,10 +68,7 @@ fn status_with_certificate(cluster: &Cluster, port: std::net::SocketAddr) -> Str
     roots.add(CertificateDer::from_pem_file(file("ca.pem")).expect("a CA")).expect("a valid CA");
     let chain = vec![CertificateDer::from_pem_file(file("node-1.pem")).expect("a certificate")];
     let key = PrivateKeyDer::from_pem_file(file("node-1.key")).expect("a key");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config =
-        builder.expect("TLS versions").with_root_certificates(roots).with_client_auth_cert(chain, key);
+    let config = crate::support::tls_client().with_root_certificates(roots).with_client_auth_cert(chain, key);
     let name = "node-1".try_into().expect("a server name");
     let connection = rustls::ClientConnection::new(Arc::new(config.expect("a matching key")), name);
     let mut stream =

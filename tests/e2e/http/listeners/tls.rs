@@ -46,7 +46,7 @@ impl Ca {
     fn client(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("a CA");
-        Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+        Arc::new(crate::support::tls_client().with_root_certificates(roots).with_no_client_auth())
     }
 
     fn served(&self, port: u16, host: &'static str) -> Option<CertificateDer<'static>> {

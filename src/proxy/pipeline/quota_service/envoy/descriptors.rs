@@ -1,5 +1,6 @@
 //! Turns the descriptors of a `RateLimitRequest` into a [`Check`].
 
+use std::fmt::NumBuffer;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -78,7 +79,7 @@ fn add(
     let mut quota = None;
     let mut cost = None;
     let mut has_mode = false;
-    let mut key = SmallVec::<[KeyEntry<'_>; 4]>::new();
+    let mut key = SmallVec::<KeyEntry<'_>, 4>::new();
     for Entry { key: name, value } in &descriptor.entries {
         match (name.as_str(), value.as_str()) {
             ("quota" | "generic_key", value) if quota.is_none() => quota = Some(value),
@@ -98,7 +99,7 @@ fn add(
     check.descriptors.push(Some(check.entries.len()));
     // A cost without a mode may be meant as a report, so its denial logs a warning.
     check.may_be_report |= !has_mode && (hits > 1 || cost.is_some());
-    check.add(quotas, quota, &key, cost.unwrap_or(itoa::Buffer::new().format(hits)))
+    check.add(quotas, quota, &key, cost.unwrap_or(hits.format_into(&mut NumBuffer::new())))
 }
 
 pub(super) fn validate(descriptor: &Descriptor) -> Result<(), Rejection> {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::fmt::NumBuffer;
 
 use config::descriptor::DescriptorRule;
 use config::ids::QuotaName;
@@ -105,7 +106,7 @@ pub(super) fn add_all(
 
     for charge in &charges {
         let key: Vec<_> = charge.key.iter().map(|(name, value)| (&**name, *value)).collect();
-        check.add(quotas, charge.quota.as_str(), &key, itoa::Buffer::new().format(charge.hits))?;
+        check.add(quotas, charge.quota.as_str(), &key, charge.hits.format_into(&mut NumBuffer::new()))?;
     }
     Ok(())
 }

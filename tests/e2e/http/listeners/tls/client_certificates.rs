@@ -45,7 +45,7 @@ fn client(server_ca: &Ca, issuer: &Ca, name: &str) -> Arc<ClientConfig> {
     roots.add(server_ca.0.der().clone()).expect("a CA");
     let key = key.serialize_der().try_into().expect("a key");
     Arc::new(
-        ClientConfig::builder()
+        crate::support::tls_client()
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
             .expect("a client"),
