@@ -8,6 +8,7 @@ pub mod chain;
 pub mod client_certificates;
 pub mod files;
 mod handshakes;
+mod key_exchange;
 pub mod selection;
 pub mod server_name;
 mod sni;
@@ -46,6 +47,7 @@ use x509_parser::extensions::GeneralName;
 
 use self::client_certificates::ClientChain;
 use self::handshakes::HandshakeSlots;
+use self::key_exchange::ServerConfigs;
 use self::selection::{FileCertificate, FileCertificates};
 use self::sni::{CertificateResolver, StoredSlot};
 use self::virtual_hosts::HostClientAuth;
@@ -104,7 +106,7 @@ pub(crate) struct Pem {
 /// The TLS configuration in use. Replaced when the files change.
 #[derive(Debug)]
 pub struct ActiveTls {
-    server: Arc<ServerConfig>,
+    servers: ServerConfigs,
     /// When the first of the certificates expires.
     pub expires: UnixMs,
     /// When the certificate in each file expires.
@@ -208,7 +210,7 @@ impl TlsAcceptor {
             }
 
             let mut slot = self.slots.take().await;
-            let mut server = self.active.borrow().server.clone();
+            let mut server = self.active.borrow().servers.select(&hello.client_hello());
             if let Some(client_auth) = &self.client_auth {
                 server = client_auth.configure(server, &hello.client_hello()).map_err(failed)?;
             }
@@ -422,33 +424,35 @@ pub(crate) fn compile(
     }
 
     let files = Arc::new(files);
-    let resolver = CertificateResolver {
+    let resolver = Arc::new(CertificateResolver {
         files: files.clone(),
         stored: stored.clone(),
         is_strict: file.strict,
         clock: clock.clone(),
+    });
+    let verifier = match (&file.client_ca, &pem.client_ca) {
+        (Some(path), Some(pem)) => Some(verifier(path, pem, file.client_certificate, provider)?),
+        _ => None,
     };
 
-    let builder = server_builder(provider.clone(), file.min_version, clock)?;
-    let mut server = match (&file.client_ca, &pem.client_ca) {
-        (Some(path), Some(pem)) => {
-            let verifier = verifier(path, pem, file.client_certificate, provider)?;
-            let mut server =
-                builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(resolver));
+    let servers = ServerConfigs::new(|provider| {
+        let builder = server_builder(provider, file.min_version, clock)?;
+        let mut server = if let Some(verifier) = verifier.clone() {
+            let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone());
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             server
-        }
-        _ => {
-            let mut server = builder.with_no_client_auth().with_cert_resolver(Arc::new(resolver));
+        } else {
+            let mut server = builder.with_no_client_auth().with_cert_resolver(resolver.clone());
             server.ticketer = tickets.clone();
             server
-        }
-    };
-    server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+        };
+        server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+        Ok(server)
+    })?;
 
     let expires = expiries.values().copied().min().unwrap_or(UnixMs(u64::MAX));
-    Ok(ActiveTls { server: Arc::new(server), expires, expiries, files })
+    Ok(ActiveTls { servers, expires, expiries, files })
 }
 
 fn server_builder(

@@ -176,7 +176,7 @@ pub struct SigningRequestError(#[from] rcgen::Error);
 
 /// A new ECDSA P-256 key, as PKCS #8.
 pub fn generate_key() -> Result<Blob, SigningRequestError> {
-    Ok(Blob(rcgen::KeyPair::generate()?.serialize_der()))
+    Ok(Blob(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der()))
 }
 
 /// A certificate signing request (CSR) in DER.

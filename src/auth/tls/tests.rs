@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use config::node::{CertificateFiles, ClientCertificate, HttpsFile, TlsVersion};
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+use rustls::crypto::{CryptoProvider, aws_lc_rs as provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -60,13 +61,17 @@ fn listening(file: &HttpsFile) -> TlsAcceptor {
 }
 
 fn client(dir: &Path, identity: Option<&str>) -> ClientConfig {
+    client_with(provider::default_provider(), dir, identity)
+}
+
+fn client_with(provider: CryptoProvider, dir: &Path, identity: Option<&str>) -> ClientConfig {
     let read = |name: String| std::fs::read(dir.join(name)).expect("written");
     let certificate =
         |name: &str| CertificateDer::from_pem_slice(&read(format!("{name}.pem"))).expect("a certificate");
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca")).expect("a good CA");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
     let builder = builder.expect("both versions").with_root_certificates(roots);
     match identity {
         None => builder.with_no_client_auth(),
@@ -121,6 +126,36 @@ async fn sni_selects_the_certificate() {
     assert!(outcome.contains("not valid for name"), "{outcome}");
     let outcome = shake(&strict, client(dir, None), "c.test").await.1.expect_err("an unknown name");
     assert!(outcome.contains("AccessDenied") || outcome.contains("UnrecognisedName"), "{outcome}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_key_exchange_is_the_first_that_the_client_lists() {
+    use provider::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    let dir = folder(&["a.test"]);
+    let acceptor = listening(&file(dir.path(), &["a.test"]));
+
+    for first in [X25519, SECP256R1, SECP384R1, X25519MLKEM768] {
+        let mut kx_groups = vec![SECP384R1, X25519MLKEM768, X25519, SECP256R1];
+        kx_groups.sort_by_key(|group| group.name() != first.name());
+        let client =
+            client_with(CryptoProvider { kx_groups, ..provider::default_provider() }, dir.path(), None);
+
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        let connect =
+            TlsConnector::from(Arc::new(client)).connect("a.test".try_into().expect("a name"), ours);
+        let (_accepted, connected) = tokio::join!(acceptor.handshake(Box::new(theirs)), connect);
+
+        let stream = connected.expect("a handshake");
+        let group = stream.get_ref().1.negotiated_key_exchange_group().expect("a group");
+        assert_eq!(group.name(), first.name());
+    }
+}
+
+#[test]
+fn keys_for_acme_are_on_p256() {
+    let key = stored::generate_key().expect("a key");
+    let pair = KeyPair::try_from(key.0.as_slice()).expect("PKCS #8");
+    assert_eq!(pair.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,8 +20,9 @@ use world::{Clock, UnixMs};
 
 use super::client_certificates::{ConnectionVerifier, verifier};
 use super::handshakes::HandshakeSlots;
+use super::key_exchange::ServerConfigs;
 use super::stored::StoredKeys;
-use super::{ActiveTls, H2, HTTP11, TlsAcceptor, TlsError, provider, server_builder, tickets};
+use super::{ActiveTls, H2, HTTP11, TlsAcceptor, TlsError, server_builder, tickets};
 
 /// What the TLS listeners of the gateway configuration share on one node.
 #[derive(Clone)]
@@ -49,13 +50,17 @@ impl SharedTls {
     /// # Errors
     /// If the keys cannot be generated.
     pub fn for_listener(&self) -> Result<ListenerTls, TlsError> {
-        let builder = server_builder(Arc::new(provider::default_provider()), self.min_version, &self.clock)?;
-        let mut server =
-            builder.with_no_client_auth().with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
-        server.ticketer = tickets()?;
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
-        Ok(ListenerTls { shared: self.clone(), server })
+        let tickets = tickets()?;
+        let servers = ServerConfigs::new(|provider| {
+            let builder = server_builder(provider, self.min_version, &self.clock)?;
+            let mut server =
+                builder.with_no_client_auth().with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+            server.ticketer = tickets.clone();
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+            Ok(server)
+        })?;
+        Ok(ListenerTls { shared: self.clone(), servers })
     }
 }
 
@@ -68,17 +73,16 @@ pub type ClientCertificateSettings = Box<dyn Fn(&str) -> Option<HostClientCertif
 /// The TLS settings of one listener, without certificates.
 pub struct ListenerTls {
     shared: SharedTls,
-    server: ServerConfig,
+    servers: ServerConfigs,
 }
 
 impl ListenerTls {
     /// The acceptor for one connection. During a canary, the certificates depend on the client.
     pub fn acceptor(&self, names: CertificateNames, settings: ClientCertificateSettings) -> TlsAcceptor {
         let SharedTls { keys, clock, slots, handshake_timeout, .. } = self.shared.clone();
-        let mut server = self.server.clone();
-        server.cert_resolver = Arc::new(VirtualHostResolver { names, keys, clock });
+        let resolver: Arc<dyn ResolvesServerCert> = Arc::new(VirtualHostResolver { names, keys, clock });
         let active = ActiveTls {
-            server: Arc::new(server),
+            servers: self.servers.clone().with_resolver(&resolver),
             expires: UnixMs(u64::MAX),
             expiries: BTreeMap::new(),
             files: Arc::default(),

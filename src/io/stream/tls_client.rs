@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use rustls::SignatureScheme;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ClientConfig, ResolvesClientCert};
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
@@ -247,7 +246,7 @@ impl TlsClient {
     }
 
     fn compile(&self, files: &Files) -> Result<Arc<ClientConfig>, TlsClientError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(key_exchange::provider());
         let verifier: Arc<dyn ServerCertVerifier> = if self.tls.verify {
             let verifier = Verifier::new(certificates(&files.ca).collect(), provider.clone())
                 .ok_or_else(|| TlsClientError::NoCa { file: files.ca_file.clone() })?;
@@ -274,6 +273,7 @@ impl TlsClient {
         if let (Some(store), Some(name)) = (self.store.clone(), self.tls.stored_certificate.clone()) {
             config.client_auth_cert_resolver = Arc::new(StoredIdentity { store, name });
         }
+        config.kx_selector = &key_exchange::OneKeyShare;
         config.alpn_protocols = match self.protocol {
             Protocol::Http1 => vec![b"http/1.1".to_vec()],
             Protocol::Http2 => vec![b"h2".to_vec()],
@@ -316,6 +316,7 @@ fn certificates(pem: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
 }
 
 mod failure;
+mod key_exchange;
 #[cfg(test)]
 mod tests;
 mod unverified;

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use config::upstream::ClientFiles;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+use rustls::crypto::aws_lc_rs;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -99,6 +100,19 @@ fn put(world: &Arc<TestWorld>, file: &str, text: &str) {
 
 fn tls_client(world: &Arc<TestWorld>, tls: UpstreamTls, protocol: Protocol) -> TlsClient {
     TlsClient::new(world.world(), "/keys".into(), tls, protocol)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_client_hello_fits_into_one_packet() {
+    let world = TestWorld::new();
+    put(&world, "ca.pem", &Authority::new().pem);
+    let client = tls_client(&world, tls(None), Protocol::Http2);
+    let (ours, mut theirs) = tokio::io::duplex(1 << 14);
+
+    let read_hello = async move { theirs.read(&mut [0; 1 << 14]).await.expect("a ClientHello") };
+    let (_, bytes) = tokio::join!(client.connect(Box::new(ours), "shop.test"), read_hello);
+
+    assert!((1..1200).contains(&bytes), "{bytes} bytes");
 }
 
 #[tokio::test(start_paused = true)]
