@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use jsonschema_regex::{RepeatedClass, to_rust_regex};
+use jsonschema_regex::{RepeatedClass, to_standard_regex};
 use regex::Regex;
 use regex_automata::hybrid::dfa::DFA;
 use regex_automata::nfa::thompson;
@@ -24,11 +24,11 @@ pub(super) enum Matcher {
 
 impl Matcher {
     pub fn new(pattern: &str) -> Option<Self> {
-        if pattern.len() > PATTERN_BYTES_MAX {
+        if pattern.len() > PATTERN_BYTES_MAX || has_surrogate(pattern) {
             return None;
         }
 
-        let translated = to_rust_regex(pattern).ok()?;
+        let translated = to_standard_regex(pattern).ok()?;
         let repetition = RepeatedClass::from_translated(&translated).map(Self::Repetition);
         repetition.or_else(|| Regex::new(&translated).ok().map(Self::General))
     }
@@ -39,6 +39,12 @@ impl Matcher {
             Self::General(regex) => regex.is_match(text),
         }
     }
+}
+
+/// Whether the pattern describes UTF-16 code units, as in `[\uD800-\uDBFF]`. Those would match no character.
+fn has_surrogate(pattern: &str) -> bool {
+    let is_surrogate = |digits: &str| matches!(u16::from_str_radix(digits, 16), Ok(0xD800..=0xDFFF));
+    pattern.replace(r"\\", "").split(r"\u").skip(1).any(|rest| rest.get(..4).is_some_and(is_surrogate))
 }
 
 /// Rewrites the syntax of other engines that the validator would reject or misread.
@@ -69,6 +75,8 @@ pub(super) fn normalize(pattern: &str) -> String {
                 normal += r"\-"
             }
             "{" | "}" | "]" if !is_in_class => normal.extend(["\\", token]),
+            // The validator's own `\b` would end the word `café` before the `é`.
+            r"\b" if !is_in_class => normal += r"(?:\b{start}|\b{end})",
             r"\A" if !is_in_class => normal += "^",
             r"\Z" | r"\z" if !is_in_class => normal += "$",
             _ if token.starts_with("{,") => normal.extend(["{0", &token[1..]]),
@@ -180,7 +188,7 @@ pub(super) fn has_witness(first: &str, second: &str, matches_second: bool) -> Op
         DFA::builder()
             .configure(DFA::config().match_kind(MatchKind::All).minimum_cache_clear_count(Some(0)))
             .thompson(thompson::Config::new().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)))
-            .build(&format!("(?s:.*)(?:{})(?s:.*)$", to_rust_regex(pattern).ok()?))
+            .build(&format!("(?s:.*)(?:{})(?s:.*)$", to_standard_regex(pattern).ok()?))
             .ok()
     };
     let first = automaton(first)?;

@@ -103,6 +103,8 @@ fn a_schema_with_one_evident_meaning_is_enforced() {
         (r"{pattern: '^[\w-.]+\Z'}", json!(["a-."]), json!(["a,"]), ""),
         (r"{pattern: '^{\<[^]{,2}\>}$'}", json!(["{<\n>}"]), json!(["{a}", "{<abc>}"]), ""),
         (r"{pattern: '(?i)^[^]a][[:digit:]]\p{Alnum}\_x$'}", json!(["b1c_X"]), json!(["]1c_x", "bdc_x"]), ""),
+        (r"{pattern: '^\b.+\b$'}", json!(["café", "é a"]), json!(["a ", "-a"]), ""),
+        (r"{pattern: '^\\uD800$'}", json!([r"\uD800"]), json!(["a"]), ""),
         ("{pattern: '^.{2,65535}$'}", json!(["ab"]), json!(["a"]), ""),
     ]);
 }
@@ -117,6 +119,7 @@ fn any_other_keyword_is_reported_and_rejects_nothing() {
             json!([]),
             "a/type: found",
         ),
+        (r"{pattern: '^(a|[\uD800-\uDBFF][\uDC00-\uDFFF])+$'}", json!(["a😀"]), json!([]), "not validated"),
         ("{not: {format: idn-email}}", json!(["12"]), json!([]), "`not` is not fully validated"),
         (
             "{oneOf: [{type: string, maxlength: 1}, {type: string, minLength: 2}]}",
