@@ -1,8 +1,11 @@
 //! Reads objects from the files that `kubectl apply` takes.
 
+mod json;
+
 use config::reader::nearest;
 use serde_json::Value;
 
+use self::json::Json;
 use crate::object::{Kind, Object};
 
 const NODES_MAX: usize = 5_000_000;
@@ -27,14 +30,18 @@ pub fn read_manifests(yaml: &str, default_namespace: &str) -> Result<Vec<Object>
             max_events: 3 * NODES_MAX,
         },
         strict_booleans: true,
+        lowercase_radix_prefixes_only: true,
     };
     // A snippet could show a private key.
-    let documents: Vec<Value> =
+    let documents: Vec<Json> =
         serde_saphyr::from_multiple_with_options(yaml.trim_start_matches('\u{feff}'), options)
             .map_err(|error| ManifestError::Syntax(error.without_snippet().to_string()))?;
 
+    let documents =
+        documents.into_iter().map(|Json(document)| document).filter(|document| !document.is_null());
+
     let mut objects = Vec::new();
-    for (index, mut document) in documents.into_iter().filter(|document| !document.is_null()).enumerate() {
+    for (index, mut document) in documents.enumerate() {
         let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
         let items = match document.get_mut("items") {
             Some(Value::Array(items)) if is_list => std::mem::take(items),

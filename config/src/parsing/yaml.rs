@@ -392,6 +392,7 @@ fn options(text_bytes: usize, documents_max: usize, nodes_max: usize) -> serde_s
         null_as_string: true,
         leading_zero_numbers_as_strings: true,
         allow_numeric_underscores: false,
+        lowercase_radix_prefixes_only: true,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         with_snippet: false,
     }
@@ -417,6 +418,13 @@ fn copy_literals(node: &mut Node, source: &str) {
         Value::List(items) => return items.iter_mut().for_each(|item| copy_literals(item, source)),
         Value::Map(entries) => return entries.iter_mut().for_each(|(_, value)| copy_literals(value, source)),
         Value::Text(_) => false,
+        // More than 64 bits, so an ID or a hash.
+        Value::Float(_)
+            if matches!(written.trim_start_matches(['+', '-']).get(..2), Some("0x" | "0o" | "0b")) =>
+        {
+            node.value = Value::Text(written.to_owned());
+            false
+        }
         Value::Null => written == "~" || written.eq_ignore_ascii_case("null"),
         Value::Bool(value) => written.to_ascii_lowercase().parse() == Ok(*value),
         Value::Integer(value) => written.parse() == Ok(*value),
@@ -497,11 +505,11 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_i128<E>(self, value: i128) -> Result<Value, E> {
-        Ok(Value::Integer(value))
+        Ok(Value::Float(value as f64))
     }
 
     fn visit_u128<E>(self, value: u128) -> Result<Value, E> {
-        Ok(i128::try_from(value).map_or_else(|_| Value::Text(value.to_string()), Value::Integer))
+        Ok(Value::Float(value as f64))
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
@@ -553,6 +561,18 @@ mod tests {
         assert_eq!((list[0].position, inner[0].position, inner[1].position), (at(3, 5), at(3, 6), at(3, 9)));
         let Value::Map(flow) = &inner[1].value else { panic!("a map") };
         assert_eq!((flow[0].0.position, flow[0].1.position), (at(3, 10), at(3, 13)));
+    }
+
+    #[test]
+    fn what_only_resembles_a_number_keeps_its_spelling() {
+        let long = "f".repeat(32);
+        for written in
+            ["0B1", "0XFF", "1_000", "007", "0x0123456789abcdef01", &format!("0x{long}"), &"9".repeat(25)]
+        {
+            let tree = read(&format!("a: {written}")).unwrap();
+            assert_eq!(tree.get("a").unwrap().as_text(), Some(written));
+        }
+        assert!(matches!(read("a: 0xff").unwrap().get("a").unwrap().value, Value::Integer(255)));
     }
 
     #[test]

@@ -122,7 +122,7 @@ pub(crate) fn parse_network(text: &str) -> Result<IpNet, Expected> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(address.to_canonical().into());
     }
-    let net: IpNet = text.parse().map_err(|_| error(None))?;
+    let net = parse_cidr(text).ok_or_else(|| error(None))?;
     if net.addr() != net.network() {
         return Err(error(Some(format!("write {}, or {}", net.trunc(), IpNet::from(net.addr())))));
     }
@@ -134,9 +134,32 @@ pub(crate) fn parse_network(text: &str) -> Result<IpNet, Expected> {
     }
 }
 
+/// An address and a prefix length. Octets are decimal, also with leading zeros as in `192.168.001.0/24`.
+pub fn parse_cidr(text: &str) -> Option<IpNet> {
+    let (address, length) = text.split_once('/')?;
+    let (groups, octets) = address.split_at(address.rfind(':').map_or(0, |at| at + 1));
+    let without_zeros = |octet: &str| match octet.parse::<u8>() {
+        Ok(number) if octet.len() <= 3 && octet.starts_with('0') => number.to_string(),
+        _ => octet.to_owned(),
+    };
+    let octets = Vec::from_iter(octets.split('.').map(without_zeros)).join(".");
+    format!("{groups}{octets}/{length}").parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_octets_of_a_network_may_have_leading_zeros() {
+        let parsed = |text| parse_cidr(text).map(|network| network.to_string());
+        assert_eq!(parsed("010.000.01.0/24").as_deref(), Some("10.0.1.0/24"));
+        assert_eq!(parsed("64:ff9b::010.0.0.0/104").as_deref(), Some("64:ff9b::a00:0/104"));
+        assert_eq!(parsed("fd00::0100/120").as_deref(), Some("fd00::100/120"));
+        for text in ["0010.0.0.0/8", "+10.0.0.0/8", "10..0.0/8", "10.0.0.0"] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn equivalent_hosts_normalize_alike() {

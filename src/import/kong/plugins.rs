@@ -173,8 +173,9 @@ impl<'a> Converter<'a> {
         }
         // An invalid network stays as it is, and closes the route when that is validated.
         let normalize = |text: &str| {
-            let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-            network.map_or_else(|_| text.to_owned(), |network| network.trunc().to_string())
+            let network =
+                config::host::parse_cidr(text).or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+            network.map_or_else(|| text.to_owned(), |network| network.trunc().to_string())
         };
         let networks = |list: Vec<&str>| {
             non_empty(Vec::from_iter(list.into_iter().map(normalize).collect::<BTreeSet<_>>()))

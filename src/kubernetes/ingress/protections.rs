@@ -290,7 +290,7 @@ fn networks(parser: &mut AnnotationParser<'_>, names: &[&str]) -> Vec<IpNet> {
 
     let network = |text: &str| match text.parse::<IpAddr>() {
         Ok(address) => Some(IpNet::from(address)),
-        Err(_) => text.parse::<IpNet>().ok().map(|network| network.trunc()),
+        Err(_) => config::host::parse_cidr(text).map(|network| network.trunc()),
     };
     let parsed: Option<Vec<IpNet>> =
         value.split(',').map(str::trim).filter(|it| !it.is_empty()).map(network).collect();
