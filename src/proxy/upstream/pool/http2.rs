@@ -290,6 +290,8 @@ pub(crate) async fn handshake(
         .initial_connection_window_size(sizes.connection_bytes)
         .data_frame_budget(sizes.connection_bytes as usize / 2 + SMALL_FRAMES_BYTES_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
+        // How many cancelled streams are remembered. Without a limit on pushed streams, the default is 8,192.
+        .max_concurrent_reset_streams(2 * upstream.streams_max as usize)
         .enable_push(false)
         .handshake(FlowControlled::new(stream, windows.clone(), Role::Client))
         .await?;
