@@ -263,7 +263,7 @@ mod tests {
     fn request(target: &str, fields: &[(&str, &str)]) -> Parts {
         let mut request = http::Request::get(target);
         for (name, value) in fields {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         request.body(()).expect("a good request").into_parts().0
     }

@@ -213,7 +213,7 @@ mod tests {
     fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in fields {
-            headers.append(*name, value.parse().expect("a value"));
+            headers.append(*name, value.as_bytes().try_into().expect("a value"));
         }
         headers
     }

@@ -482,7 +482,7 @@ fn fields(head: &[u8]) -> HeaderMap {
     let lines = std::str::from_utf8(head).unwrap_or_default().lines().skip(1);
     let pairs = lines.filter_map(|line| {
         let (name, value) = line.split_once(": ")?;
-        Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?))
+        Some((name.parse::<HeaderName>().ok()?, value.as_bytes().try_into().ok()?))
     });
     pairs.collect()
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::{Behavior, Cluster, Upstream, ok, request, until_decided};
+use crate::support::{Behavior, Cluster, Upstream, ok, quorumgate, request, until_decided};
 
 const GATEWAY: &str = "
 upstreams: {app: {endpoints: 'http://@APP@'}}
@@ -39,15 +39,21 @@ fn nodes_send_configured_and_rewritten_values() {
 }
 
 #[test]
-fn commands_send_the_name_of_the_user_and_explain_a_header() {
+fn a_command_sends_the_name_of_its_user() {
     let cluster = Cluster::start(1, &GATEWAY.replace("@APP@", "@UPSTREAM@"));
-    let admin = cluster.nodes[0].admin.to_string();
-    let run = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
-        ok(&command.args(arguments).args(["--admin", &admin]).env("SUDO_USER", "jürgen").output().unwrap())
-    };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
+    command.args(["cluster", "status", "--admin", &cluster.nodes[0].admin.to_string()]);
 
-    let explained =
-        run(&["route", "explain", "--host", "h", "--path", "/shop", "--header", "x-city: Zürich"]);
-    assert!(explained.contains("shop"), "{explained}");
+    assert!(ok(&command.env("SUDO_USER", "jürgen").output().unwrap()).contains("leader"));
+}
+
+#[test]
+fn route_explain_accepts_a_header() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("gateway.yaml"), GATEWAY.replace("@APP@", "127.0.0.1:9")).unwrap();
+    let explain = ["route", "explain", "--file", "gateway.yaml", "--host", "h", "--path", "/shop"];
+
+    let output = quorumgate(folder.path(), &[&explain[..], &["--header", "x-city: Zürich"]].concat());
+
+    assert!(ok(&output).contains("shop"), "{output:?}");
 }
