@@ -13,6 +13,8 @@ const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// Bounds the comparison of two patterns.
 const STATES_MAX: usize = 10_000;
 const AUTOMATON_BYTES_MAX: usize = 1 << 20;
+/// Replaces `\b`, with which the validator would end the word `café` before the `é`.
+const WORD_BOUNDARY: &str = r"(?:\b{start}|\b{end})";
 
 /// A pattern that the validator can run.
 #[derive(Debug)]
@@ -75,8 +77,7 @@ pub(super) fn normalize(pattern: &str) -> String {
                 normal += r"\-"
             }
             "{" | "}" | "]" if !is_in_class => normal.extend(["\\", token]),
-            // The validator's own `\b` would end the word `café` before the `é`.
-            r"\b" if !is_in_class => normal += r"(?:\b{start}|\b{end})",
+            r"\b" if !is_in_class => normal += WORD_BOUNDARY,
             r"\A" if !is_in_class => normal += "^",
             r"\Z" | r"\z" if !is_in_class => normal += "$",
             _ if token.starts_with("{,") => normal.extend(["{0", &token[1..]]),
@@ -95,6 +96,11 @@ pub(super) fn normalize(pattern: &str) -> String {
         rest = after;
     }
     normal
+}
+
+/// A [normalized](normalize) pattern for a message, without the syntax that only Rust knows.
+pub(super) fn for_message(pattern: &str) -> String {
+    pattern.replace(WORD_BOUNDARY, r"\b")
 }
 
 /// Splits a [normalized](normalize) pattern at the slashes outside its groups and classes. `None`: a match

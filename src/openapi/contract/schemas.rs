@@ -78,6 +78,9 @@ fn describe(error: &ValidationError<'_>) -> InputError {
         }
         Kind::FalseSchema => InputError::new(pointer, "is not allowed in a request"),
         Kind::PropertyNames { .. } => InputError::new(pointer, "has a property whose name is not allowed"),
+        Kind::Pattern { pattern } => {
+            InputError::new(pointer, &format!("does not match \"{}\"", crate::pattern::for_message(pattern)))
+        }
         Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
             // If only one branch has the value's type, as with an optional object, its error is the useful
             // one.

@@ -204,8 +204,12 @@ fn compare_assertions(pair: &Pair<'_>, node: &mut Node) {
     let Pair { mode, narrow, wide } = pair;
     let [old, new] = pair.versions();
     let changed = |keyword| {
-        let [was, is] = [old, new]
-            .map(|shape| Vec::from_iter(shape.all(keyword).into_iter().map(Value::to_string)).join(" and "));
+        let show = |value: &Value| match value.as_str() {
+            Some(text) => Value::from(crate::pattern::for_message(text)).to_string(),
+            None => value.to_string(),
+        };
+        let [was, is] =
+            [old, new].map(|shape| Vec::from_iter(shape.all(keyword).into_iter().map(show)).join(" and "));
         match (was.is_empty(), is.is_empty()) {
             (true, _) => format!("`{keyword}` was added"),
             (_, true) => format!("`{keyword}` was removed"),

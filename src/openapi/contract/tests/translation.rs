@@ -110,6 +110,21 @@ fn a_schema_with_one_evident_meaning_is_enforced() {
 }
 
 #[test]
+fn a_rejection_shows_a_word_boundary_as_the_document_has_it() {
+    let schema = r"{schema: {pattern: '^\ba'}}";
+    let text = format!(
+        "openapi: 3.1.0\npaths: {{/x: {{post: {{requestBody: {{content: {{a/json: {schema}}}}}}}}}}}"
+    );
+    let contract = try_compile(&text).0.unwrap();
+    let check = contract.operations[0].body_check(&request("POST /x", &[("content-type", "a/json")]));
+
+    let rejection = check.unwrap().unwrap().run(&contract, b"\"b\"", 100, &[]).unwrap_err();
+
+    let expected = format!("{:?}", r#"does not match "^\ba""#);
+    assert!(format!("{rejection:?}").contains(&expected), "{rejection:?}");
+}
+
+#[test]
 fn any_other_keyword_is_reported_and_rejects_nothing() {
     check(&[
         ("{type: string, oneOf: []}", json!(["a"]), json!([1]), "/oneOf: found an empty list"),
