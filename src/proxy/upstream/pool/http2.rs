@@ -50,6 +50,8 @@ const SMALL_FRAMES_BYTES_MAX: usize = 64 << 20;
 const RETIRE_AFTER: Duration = Duration::from_millis(500);
 /// The limit for a response head.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
+/// A late frame for a forgotten stream is an error, and too many errors close the connection.
+const CANCELLED_STREAMS_MIN: usize = 50;
 
 /// Dropping it closes the connection.
 #[derive(Debug)]
@@ -290,8 +292,8 @@ pub(crate) async fn handshake(
         .initial_connection_window_size(sizes.connection_bytes)
         .data_frame_budget(sizes.connection_bytes as usize / 2 + SMALL_FRAMES_BYTES_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
-        // How many cancelled streams are remembered. Without a limit on pushed streams, the default is 8,192.
-        .max_concurrent_reset_streams(2 * upstream.streams_max as usize)
+        // By default, h2 would remember 8,192 cancelled streams per connection.
+        .max_concurrent_reset_streams((2 * upstream.streams_max as usize).max(CANCELLED_STREAMS_MIN))
         .enable_push(false)
         .handshake(FlowControlled::new(stream, windows.clone(), Role::Client))
         .await?;
