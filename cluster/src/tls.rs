@@ -168,6 +168,7 @@ impl Tls {
     /// [`TlsError::File`] if a file is malformed, the key does not match the certificate, or the certificate
     /// is not valid for `me`. Expiry and issuer are checked by the peers and by [`Tls::check_own`].
     pub fn mutual(clock: Arc<dyn Clock>, me: &NodeName, pem: &Pem) -> Result<Self, TlsError> {
+        // Peers use the post-quantum key exchange that rustls prefers. Their connections are few and long.
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let now: Arc<dyn TimeProvider> = Arc::new(Now(clock));
         let bad = |file| move |reason| TlsError::File { file, reason };
