@@ -32,6 +32,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+// It only selects features, so Cargo would report it as unused.
+#[cfg(test)]
+use unified_features as _;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
