@@ -60,7 +60,7 @@ export const requestTable = (requests, ifEmpty = "No recent failed or rejected r
   ["Setting", causeCell, "name optional"],
   ["Route", (it) => routeLink(it.route), "name"],
   ["Tenant", (it) => it.tenant && tenantLink(it.tenant), "name optional"],
-  ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, `…${it.id.slice(-8)}`)],
+  ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request …${it.id.slice(-8)}` }, `…${it.id.slice(-8)}`)],
 ], requests, ifEmpty);
 
 /**
