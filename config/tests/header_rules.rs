@@ -113,6 +113,7 @@ fn settings_that_cannot_work_are_errors_at_their_key() {
         ("restore_prefix: true".into(), "only with `strip_prefix: true`"),
         ("require: {a: {expression: 'true', status: 302}}".into(), "400 to 599"),
         ("require: {a: {expression: ! caller.authenticated, status: 404}}".into(), "a YAML tag"),
+        ("respond: {status: 200, body: !str 80}, require: {a: ! caller.authenticated}".into(), "a YAML tag"),
         ("access: {api_keys: true, credential_from: [{cookie: a, ignore_invalid: true}]}".into(), "optional"),
         ("quotas: [{by: {value: v}, quotas: {a: p, b: usd}, cost: 1}]".into(), "the same unit"),
         ("quotas: [{by: {value: w}, quotas: {a: p}}]".into(), "needs the value `w`"),

@@ -32,10 +32,10 @@ pub fn read_manifests(yaml: &str, default_namespace: &str) -> Result<Vec<Object>
         strict_booleans: true,
         lowercase_radix_prefixes_only: true,
     };
+    let yaml = config::yaml::tags::standardize(yaml.trim_start_matches('\u{feff}')).text;
     // A snippet could show a private key.
-    let documents: Vec<Json> =
-        serde_saphyr::from_multiple_with_options(yaml.trim_start_matches('\u{feff}'), options)
-            .map_err(|error| ManifestError::Syntax(error.without_snippet().to_string()))?;
+    let documents: Vec<Json> = serde_saphyr::from_multiple_with_options(&yaml, options)
+        .map_err(|error| ManifestError::Syntax(error.without_snippet().to_string()))?;
 
     let documents =
         documents.into_iter().map(|Json(document)| document).filter(|document| !document.is_null());

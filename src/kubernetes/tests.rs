@@ -271,3 +271,13 @@ fn manifests_may_have_lists_and_other_kinds_but_no_misspelled_kind() {
         assert!(read_manifests(invalid, "shop").is_err(), "{invalid}");
     }
 }
+
+#[test]
+fn a_long_hash_or_a_tagged_number_in_a_manifest_is_a_string() {
+    let yaml = "{apiVersion: v1, kind: Service, metadata: {name: a, \
+                annotations: {hash: 0x0123456789abcdef01, port: !str 80}}}";
+
+    let annotations = read_manifests(yaml, "shop").expect("a valid manifest").remove(0).metadata.annotations;
+
+    assert_eq!(Vec::from_iter(annotations.values()), ["0x0123456789abcdef01", "80"]);
+}

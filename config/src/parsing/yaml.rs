@@ -4,6 +4,7 @@
 //! and [`crate::reader`] reads the values from it. JSON is a subset of YAML and is parsed in the same way.
 
 pub mod overlay;
+pub mod tags;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,6 +14,7 @@ use serde_saphyr::Spanned;
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::{DuplicateKeyPolicy, MergeKeyPolicy, NonFiniteFloatPolicy};
 
+use self::tags::Standardized;
 use crate::diagnostic::{Diagnostic, Position};
 
 /// Maximum documents (`---`) in one source.
@@ -150,8 +152,11 @@ fn parse_document(text: &str, nodes_max: usize) -> Result<Node, Diagnostic> {
     if text.trim().is_empty() {
         return Err(fatal(Position::START, "an empty file", "a map"));
     }
-    match serde_saphyr::from_str_with_options::<Spanned<Value>>(text, options(text.len(), 1, nodes_max)) {
-        Ok(spanned) => Ok(document(spanned, text)),
+
+    let source = tags::standardize(text);
+    let options = options(text.len(), 1, nodes_max);
+    match serde_saphyr::from_str_with_options::<Spanned<Value>>(&source.text, options) {
+        Ok(spanned) => Ok(document(spanned, &source)),
         Err(error) => Err(explain(error.without_snippet(), nodes_max)),
     }
 }
@@ -180,10 +185,11 @@ fn parse_documents(text: &str, nodes_max: usize) -> Result<Node, Diagnostic> {
         return parse_document(text, nodes_max);
     }
 
+    let source = tags::standardize(text);
     let options = options(text.len(), DOCUMENTS_MAX, nodes_max);
-    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(text, options);
+    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(&source.text, options);
     let documents = documents.map_err(|error| explain(error.without_snippet(), nodes_max))?;
-    let mut documents = documents.into_iter().map(|spanned| document(spanned, text));
+    let mut documents = documents.into_iter().map(|spanned| document(spanned, &source));
     let empty = || fatal(Position::START, "an empty file", "a map");
     let mut tree = concatenate(&mut documents)?.ok_or_else(empty)?;
     while documents.len() > 0 {
@@ -406,25 +412,21 @@ fn node(spanned: Spanned<Value>) -> Node {
     Node { position: position(spanned.referenced), value: spanned.value, literal: None, span }
 }
 
-fn document(spanned: Spanned<Value>, source: &str) -> Node {
+fn document(spanned: Spanned<Value>, source: &Standardized<'_>) -> Node {
     let mut tree = node(spanned);
     copy_literals(&mut tree, source);
     tree
 }
 
-fn copy_literals(node: &mut Node, source: &str) {
-    let written = source.get(node.span.start as usize..node.span.end as usize).unwrap_or_default();
+/// Also makes the spans refer to the source, which callers have, instead of the standardized text.
+fn copy_literals(node: &mut Node, source: &Standardized<'_>) {
+    let written = source.text.get(node.span.start as usize..node.span.end as usize).unwrap_or_default();
+    node.span = source.source_offset(node.span.start)..source.source_offset(node.span.end);
+
     let is_literal = match &mut node.value {
         Value::List(items) => return items.iter_mut().for_each(|item| copy_literals(item, source)),
         Value::Map(entries) => return entries.iter_mut().for_each(|(_, value)| copy_literals(value, source)),
         Value::Text(_) => false,
-        // More than 64 bits, so an ID or a hash.
-        Value::Float(_)
-            if matches!(written.trim_start_matches(['+', '-']).get(..2), Some("0x" | "0o" | "0b")) =>
-        {
-            node.value = Value::Text(written.to_owned());
-            false
-        }
         Value::Null => written == "~" || written.eq_ignore_ascii_case("null"),
         Value::Bool(value) => written.to_ascii_lowercase().parse() == Ok(*value),
         Value::Integer(value) => written.parse() == Ok(*value),
