@@ -135,6 +135,7 @@ pub(crate) fn parse_network(text: &str) -> Result<IpNet, Expected> {
 }
 
 /// An address and a prefix length. Octets are decimal, also with leading zeros as in `192.168.001.0/24`.
+/// A `::` may stand for no group, as in `fd00:0:0:0::0:0:0:0/8`.
 pub fn parse_cidr(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
     let (groups, octets) = address.split_at(address.rfind(':').map_or(0, |at| at + 1));
@@ -143,7 +144,15 @@ pub fn parse_cidr(text: &str) -> Option<IpNet> {
         _ => octet.to_owned(),
     };
     let octets = Vec::from_iter(octets.split('.').map(without_zeros)).join(".");
-    format!("{groups}{octets}/{length}").parse().ok()
+    let network = format!("{groups}{octets}/{length}");
+
+    let with_all_groups = match network.split_once("::") {
+        Some((_, tail)) if tail.starts_with(':') || tail.contains("::") => return None,
+        Some(("", tail)) if tail.contains(':') => tail.to_owned(),
+        Some((head, tail)) => format!("{head}:{tail}"),
+        None => return network.parse().ok(),
+    };
+    network.parse().or_else(|_| with_all_groups.parse()).ok()
 }
 
 #[cfg(test)]
@@ -158,6 +167,16 @@ mod tests {
         assert_eq!(parsed("fd00::0100/120").as_deref(), Some("fd00::100/120"));
         for text in ["0010.0.0.0/8", "+10.0.0.0/8", "10..0.0/8", "10.0.0.0"] {
             assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_double_colon_in_a_network_may_stand_for_no_group() {
+        for text in ["1:2:3:4::5:6:7:8/128", "::1:2:3:4:5:6:7:8/128", "1:2:3::4:5:6:0.7.0.8/128"] {
+            assert_eq!(parse_cidr(text), "1:2:3:4:5:6:7:8/128".parse().ok(), "{text}");
+        }
+        for text in ["1::2::3/128", "1:::2/128", "1:2:3:4::5:6:7:8:9/128", "::10.0.0.0/200"] {
+            assert_eq!(parse_cidr(text), None, "{text}");
         }
     }
 
