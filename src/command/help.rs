@@ -38,8 +38,9 @@ Examples:
     quorumgate cluster status
 
 Exit codes:
-  0  Success
-  1  Partial success (not on every node), or a negative result (invalid file, no quorum, no route)
+  0  Success. Most changes also succeed while a node is down.
+  1  A negative result (invalid file, no quorum, no route), a revocation or cache purge that a
+     node has not confirmed, or a configuration that a node cannot serve completely
   2  Failure, or an unknown outcome. Standard error gives the reason.";
 
 /// Replaces the flat command list in `command`'s help with [`GROUPS`].
