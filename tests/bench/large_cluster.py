@@ -1,6 +1,6 @@
 """Three nodes with 200,000 tenants on plans, 500,000 API keys and 24 months of usage, through the events that touch all of them.
 
-    python3 tests/bench/large_cluster.py --binary target/release/quorumgate [--scale 0.1]
+    python3 tests/bench/large_cluster.py --binary target/release/quorumgate [--scale 5]
 
 The nodes serve 1,000 requests per second, each with a random API key. Meanwhile a plan is edited, a month ends with 50,000 scheduled
 downgrades, all keys and tenants are listed, a quota is added, the nodes write a snapshot, and a fourth node joins. It prints one row per
@@ -42,7 +42,9 @@ from wall_clock import WallClock, seconds, wall_clock
 START = "2027-01-31T23:05:00Z"
 MONTH_END = "2027-02-01T00:00:00Z"
 TENANTS, KEYS, DOWNGRADES, MONTHS = 200_000, 500_000, 50_000, 24
-# A node may use twice as much while it receives a snapshot.
+# The most that a cluster holds.
+KEYS_MAX = 2_000_000
+# Up to a scale of 1. A node may use twice as much while it receives a snapshot.
 MEMORY_BYTES_MAX = 1_500_000_000
 STEP_TIMEOUT_S = 600
 PAGE_SIZE = 1000
@@ -345,7 +347,7 @@ def megabytes(sizes: list[int]) -> str:
     return ", ".join(f"{size / 1e6:.0f}" for size in sizes)
 
 
-def report(steps: list[Step], outcomes: list[Outcome]) -> list[str]:
+def report(steps: list[Step], outcomes: list[Outcome], memory_bytes_max: float) -> list[str]:
     """Prints the table, and returns the violated bounds."""
     print("\n| step | duration | requests | elections | failed | p99 | slowest | resident MB by node | peak MB by node |")
     print("|---" * 9 + "|")
@@ -373,7 +375,7 @@ def report(steps: list[Step], outcomes: list[Outcome]) -> list[str]:
             violations.append(f"{step.name}: {step.elections} elections")
         if failed:
             violations.append(f"{step.name}: failed requests by status: {dict(failed)}")
-        if max(step.peak_bytes[:NODES]) > MEMORY_BYTES_MAX or max(step.peak_bytes) > 2 * MEMORY_BYTES_MAX:
+        if max(step.peak_bytes[:NODES]) > memory_bytes_max or max(step.peak_bytes) > 2 * memory_bytes_max:
             violations.append(f"{step.name}: a node exceeded its memory bound")
     return violations
 
@@ -381,14 +383,15 @@ def report(steps: list[Step], outcomes: list[Outcome]) -> list[str]:
 def main() -> str | None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True)
-    parser.add_argument("--scale", type=float, default=1, help="the factor for the numbers of tenants, keys and downgrades")
+    parser.add_argument("--scale", type=float, default=1, help="the factor for the numbers of tenants, keys and downgrades; keys stop at two million")
     parser.add_argument("--rate", type=int, default=1000, help="requests per second")
     parser.add_argument("--seconds", type=float, default=15, help="how long the load is observed after a step")
     parser.add_argument("--snapshot-after", type=int, metavar="ENTRIES", help="log entries between snapshots, if not the node's default")
     parser.add_argument("--writer", type=pathlib.Path, help="a build of large_backup.rs; by default `cargo bench` builds it")
     parser.add_argument("--backup", type=pathlib.Path, metavar="DIRECTORY", help="keeps the backup for the next run of the same scale")
     options = parser.parse_args()
-    size = Size(*(round(count * options.scale) for count in (TENANTS, KEYS, DOWNGRADES)))
+    tenants, keys, downgrades = (round(count * options.scale) for count in (TENANTS, KEYS, DOWNGRADES))
+    size = Size(tenants, min(keys, KEYS_MAX), downgrades)
     print(f"{size.tenants:,} tenants, {size.keys:,} API keys, {MONTHS * size.tenants:,} rows of usage", flush=True)
 
     with tempfile.TemporaryDirectory() as name:
@@ -406,7 +409,7 @@ def main() -> str | None:
             finally:
                 benchmark.print_warnings()
                 benchmark.stop()
-    return "\n".join(report(benchmark.steps, outcomes)) or None
+    return "\n".join(report(benchmark.steps, outcomes, MEMORY_BYTES_MAX * max(1, options.scale))) or None
 
 
 if __name__ == "__main__":
