@@ -42,8 +42,8 @@ from wall_clock import WallClock, seconds, wall_clock
 START = "2027-01-31T23:05:00Z"
 MONTH_END = "2027-02-01T00:00:00Z"
 TENANTS, KEYS, DOWNGRADES, MONTHS = 200_000, 500_000, 50_000, 24
-# The most that a cluster holds.
-KEYS_MAX = 2_000_000
+# A cluster holds two million, but its last places are reserved for tenants without a key.
+KEYS_MAX = 1_990_000
 # Up to a scale of 1. A node may use twice as much while it receives a snapshot.
 MEMORY_BYTES_MAX = 1_500_000_000
 STEP_TIMEOUT_S = 600
@@ -383,7 +383,7 @@ def report(steps: list[Step], outcomes: list[Outcome], memory_bytes_max: float) 
 def main() -> str | None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True)
-    parser.add_argument("--scale", type=float, default=1, help="the factor for the numbers of tenants, keys and downgrades; keys stop at two million")
+    parser.add_argument("--scale", type=float, default=1, help="the factor for the numbers of tenants, keys and downgrades; the keys stay below two million")
     parser.add_argument("--rate", type=int, default=1000, help="requests per second")
     parser.add_argument("--seconds", type=float, default=15, help="how long the load is observed after a step")
     parser.add_argument("--snapshot-after", type=int, metavar="ENTRIES", help="log entries between snapshots, if not the node's default")
