@@ -14,6 +14,8 @@ from cluster import PATIENCE_S
 
 # Beyond this, requests are sent late. With five nodes, the connections stay within the usual limit of 1,024 open files.
 IN_FLIGHT_MAX = 192
+# Half of a node's `idle_timeout`. A request fails if it is sent just as the node closes the connection.
+IDLE_S_MAX = 30
 CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: (\d+)")
 REMAINING = re.compile(rb'(?i)\r\nratelimit: "[^"]*";r=(\d+)')
 POLICY = re.compile(rb"(?i)\r\nratelimit-policy: ([^\r]*)")
@@ -64,6 +66,7 @@ class Client:
     def __init__(self, reads_policy: bool = False) -> None:
         self.reads_policy = reads_policy
         self.idle: dict[int, list[socket.socket]] = collections.defaultdict(list)
+        self.idle_since_s: dict[socket.socket, float] = {}
         self.in_flight: dict[socket.socket, tuple[Exchange, bytearray]] = {}
         # epoll rounds timeouts up to milliseconds, which would send requests in batches.
         self.selector = selectors.SelectSelector()
@@ -89,6 +92,9 @@ class Client:
     def send(self, request: Request) -> Exchange:
         exchange = Exchange(request, time.monotonic())
         idle = self.idle[request.port]
+        while idle and exchange.sent_s - self.idle_since_s[idle[-1]] > IDLE_S_MAX:
+            self.disconnect(idle[-1])
+
         try:
             connection = idle.pop() if idle else self.connect(request.port)
             self.in_flight[connection] = (exchange, bytearray())
@@ -109,6 +115,7 @@ class Client:
             exchange.received_s = time.monotonic()
         else:
             self.idle[port].remove(connection)
+        self.idle_since_s.pop(connection, None)
         connection.close()
 
     def wait_for_responses(self, in_flight_max: int) -> None:
@@ -147,3 +154,4 @@ class Client:
             exchange.policy = policy[1].decode()
         del self.in_flight[connection]
         self.idle[exchange.request.port].append(connection)
+        self.idle_since_s[connection] = exchange.received_s
