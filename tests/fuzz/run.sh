@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the fuzz targets and runs them, one at a time. Fails if any of them finds something.
+# Builds the fuzz targets and runs them, one on each core. Fails if any of them finds something.
 #
 #   tests/fuzz/run.sh [SECONDS] [TARGET...]     default: 600 seconds for each of all targets
 #
@@ -35,10 +35,9 @@ cp Cargo.lock "$fuzz/Cargo.lock"
 RUSTFLAGS="${flags[*]}" "$cargo" build --manifest-path "$fuzz/Cargo.toml" --bins --target "$host" --target-dir target/fuzz
 binaries=target/fuzz/$host/debug
 
-status=0
-for target in "${targets[@]}"; do
-    corpus=$fuzz/corpus/$target
-    artifacts=$fuzz/artifacts/$target
+run_target() {
+    local target=$1
+    local corpus=$fuzz/corpus/$target artifacts=$fuzz/artifacts/$target
     mkdir -p "$corpus" "$artifacts"
     if "$binaries/$target" "$corpus" -artifact_prefix="$artifacts/" -max_total_time="$seconds" \
         -timeout=60 -print_final_stats=1 >"$artifacts/log" 2>&1; then
@@ -48,7 +47,11 @@ for target in "${targets[@]}"; do
     else
         tail -n 30 "$artifacts/log"
         echo "$target: FAILED. To reproduce: $binaries/$target $artifacts/FILE"
-        status=1
+        return 1
     fi
-done
-exit $status
+}
+
+export -f run_target
+export fuzz binaries seconds
+# shellcheck disable=SC2016  # The inner shell expands the name of the target.
+printf '%s\n' "${targets[@]}" | xargs -n 1 -P "$(getconf _NPROCESSORS_ONLN)" bash -c 'run_target "$1"' bash
