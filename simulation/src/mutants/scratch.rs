@@ -153,8 +153,9 @@ impl Scratch {
             // has built. Tests get the same level, so that they reuse the crates of the simulator's build.
             .env("CARGO_PROFILE_DEV_OPT_LEVEL", self.opt_level.to_string())
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
-            .env("CARGO_PROFILE_DEV_LTO", "off")
-            .env("CARGO_INCREMENTAL", "1")
+            // Several units would be optimized twice. `lto = "off"` also prevents that, but rebuilds every
+            // library.
+            .env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")
             // From the repository's own configuration, which a copy inside of the repository would read
             // twice.
             .env("RUSTFLAGS", "--cfg tokio_unstable")
