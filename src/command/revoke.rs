@@ -114,13 +114,14 @@ impl Revoke {
         // A node of an older version would record a secret in `token`, but rejects `secret`.
         if token_from_stdin {
             let text = gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
-            if api_key::may_be_api_key(&text) {
+            // A log may keep a JWT without its signature.
+            if api_key::may_be_api_key(&text) && token_id(&text).is_err() {
                 request.secret = Some(text.trim().to_owned());
             } else {
                 // The ID is preferred, because the audit log can show it.
                 let id = token_id(&text)?;
                 let is_ambiguous = !undo && selector::is_taken_for_secret(admin, &id).await;
-                request.token = Some(if is_ambiguous { text.trim().to_owned() } else { id });
+                request.token = Some(if is_ambiguous { with_placeholder_signature(&text) } else { id });
             }
         } else if !undo {
             request.secret = request.token.take_if(|token| secret_scan::resembles_generated(token.trim()));
@@ -216,6 +217,11 @@ fn token_id(token: &str) -> Result<String, NoTokenId> {
     let payload = token.trim().split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let claims: Option<Claims> = payload.and_then(|payload| serde_json::from_slice(&payload).ok());
     claims.map(|claims| claims.jti).ok_or(NoTokenId)
+}
+
+/// A node reads the ID only from a JWT with three parts, but does not verify it.
+fn with_placeholder_signature(token: &str) -> String {
+    token.trim().split('.').take(2).chain(["AA"]).collect::<Vec<_>>().join(".")
 }
 
 #[cfg(test)]

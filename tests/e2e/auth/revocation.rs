@@ -93,6 +93,18 @@ fn a_token_id_that_resembles_a_secret_revokes_no_key() {
     assert_eq!(with_key(&cluster, 0, "/shop", "1001").status, 200);
 }
 
+#[test]
+fn a_token_without_its_signature_is_revoked() {
+    let cluster = Cluster::start(1, GATEWAY);
+
+    for id in ["7".to_owned(), format!("qg_{}", "0f".repeat(16))] {
+        let token = token_with_id(&cluster, &id);
+        assert_eq!(cluster.decided(0, "/tokens", &token).status, 200);
+        revoke_from_stdin(&cluster, token.rsplit_once('.').expect("it has a signature").0);
+        assert_eq!(cluster.decided(0, "/tokens", &token).status, 401, "{id}");
+    }
+}
+
 fn token_with_id(cluster: &Cluster, id: &str) -> String {
     let secret = std::fs::read(cluster.folder.path().join("dev.secret")).expect("it was written");
     let grant = Grant {
