@@ -11,18 +11,20 @@ pub(super) mod selector;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use api::config::{GET_CONFIG, RevisionQuery};
 use api::keys::{
     CREATE_KEY, CreateKeyRequest, DELETE_KEY, KeyChanged, KeyFound, KeyInfo, KeyQuery, KeySecret, LIST_KEYS,
     ROTATE_KEY, RotateKeyRequest,
 };
 use clap::Subcommand;
+use config::gateway::GatewayConfiguration;
 use config::ids::{KeyName, TenantId};
 use loader::input::Input;
 use serde::{Deserialize, Serialize};
 
 use self::selector::KeySelector;
 use super::client::{
-    self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed,
+    self, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_reply, print_value, report_unconfirmed,
     report_unconfirmed_revocation,
 };
 use super::print::{self, Format};
@@ -156,7 +158,7 @@ impl Key {
                 let request = CreateKeyRequest {
                     name,
                     tenant,
-                    scopes: scopes::from_flags(&scopes),
+                    scopes: scopes::from_flags(admin, &scopes).await,
                     valid_for,
                     key,
                     sha256,
@@ -180,6 +182,13 @@ impl Key {
             KeyCommand::Delete { key, admin } => delete(admin, &key.name(admin).await?, format).await,
         }
     }
+}
+
+/// A cluster may have no configuration yet, so a failure does not stop a command.
+async fn active_configuration(admin: AdminArgs) -> Option<GatewayConfiguration> {
+    let call = GET_CONFIG.with_query(&RevisionQuery::default());
+    let reply = client::send(admin.address, &call, READ_TIMEOUT).await.ok()?;
+    Some(config::gateway::parse(&reply.value.0).ok()?.value)
 }
 
 fn read_secret() -> Result<String, CommandError> {

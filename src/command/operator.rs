@@ -98,7 +98,7 @@ impl Operator {
                 scopes,
                 admin,
             } => {
-                let scopes = super::key::scopes::from_flags(&scopes);
+                let scopes = super::key::scopes::from_flags(admin, &scopes).await;
                 let request =
                     AddOperatorRequest { name, role, valid_for, team, certificate, issuer, claim, scopes };
                 let reply = admin.change(&ADD_OPERATOR.with_body(&request)).await?;

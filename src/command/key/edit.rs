@@ -56,10 +56,9 @@ pub(super) struct SetArgs {
 impl SetArgs {
     pub(super) async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let patch = KeyPatch {
-            scopes: if self.clear_scopes {
-                Some(Vec::new())
-            } else {
-                self.scopes.as_deref().map(scopes::from_flags)
+            scopes: match &self.scopes {
+                Some(flags) => Some(scopes::from_flags(self.admin, flags).await),
+                None => self.clear_scopes.then(Vec::new),
             },
             valid_for: self.valid_for,
             expires_at: if self.clear_expiry { Some(None) } else { self.expires_at.map(Some) },

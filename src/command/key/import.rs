@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use api::config::{GET_CONFIG, RevisionQuery};
 use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeyQuery, KeyRoom, KeysImported};
 use api::tenants::DryRunQuery;
 use config::gateway::GatewayConfiguration;
@@ -14,13 +13,12 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use world::UnixMs;
 
+use super::active_configuration;
 use super::key_file::{self, KeyFile, KeyFileError};
 use super::room::{self, NoRoom};
-use super::scopes;
+use super::scopes::{self, RouteScopes};
 use crate::command::batches;
-use crate::command::client::{
-    self, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_value, report_unconfirmed,
-};
+use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::Format;
 use crate::command::usage::print_warnings;
@@ -58,9 +56,9 @@ pub(super) async fn run(
     print_warnings(keys_without_tenant(&keys).as_slice());
     print_warnings(expired_keys(&keys, gateway_io::os::real().clock.wall()).as_slice());
     if keys.iter().any(|key| key.scopes.is_empty() || key.scopes.iter().any(|it| scopes::may_be_list(it))) {
-        let active = active_configuration(admin).await.unwrap_or_default();
-        scopes::split_lists(&mut keys, &active);
-        print_warnings(keys_without_scopes(&keys, &active).as_slice());
+        let active = active_configuration(admin).await;
+        print_warnings(scopes::split_lists(&mut keys, &RouteScopes::of(active.as_ref())).as_slice());
+        print_warnings(active.and_then(|active| keys_without_scopes(&keys, &active)).as_slice());
     }
 
     let batches = batches(keys);
@@ -83,13 +81,6 @@ fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
     Some(format!(
         "{count} API key(s), such as {first}, have no tenant, so no plan or suspension applies to them."
     ))
-}
-
-/// A cluster may have no configuration yet, so a failure does not stop the import.
-async fn active_configuration(admin: AdminArgs) -> Option<GatewayConfiguration> {
-    let call = GET_CONFIG.with_query(&RevisionQuery::default());
-    let reply = client::send(admin.address, &call, READ_TIMEOUT).await.ok()?;
-    Some(config::gateway::parse(&reply.value.0).ok()?.value)
 }
 
 fn keys_without_scopes(keys: &[HashedKey], active: &GatewayConfiguration) -> Option<String> {

@@ -66,6 +66,15 @@ fn revoking_a_previous_secret_keeps_the_current_one() {
 }
 
 #[test]
+fn a_scope_with_a_comma_opens_the_route_that_names_it() {
+    let cluster = Cluster::start(1, &GATEWAY.replace("scopes: [reports]", "scopes: ['eu,reports']"));
+
+    let (secret, _) = run(&cluster, "key create ci --scope eu,reports --scope orders,other");
+
+    assert_eq!(["/reports", "/orders"].map(|path| status(&cluster, 0, path, &secret)), [200, 200]);
+}
+
+#[test]
 fn a_command_that_matches_or_changes_nothing_says_so() {
     let cluster = Cluster::start(1, GATEWAY);
     for line in ["key create ci --tenant acme", "tenant set acme --plan gold", "tenant suspend acme"] {
