@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::revocations::{RevocationInfo, RevocationKind, RevocationList, RevokeRequest, RevokeResponse};
-use auth::{api_key, jwt, secret_scan};
+use auth::jwt::pasted;
+use auth::secret_scan;
 use axum::Json;
 use axum::extract::State;
 use config::gateway::GatewayConfiguration;
@@ -46,6 +47,8 @@ enum InvalidRevocation {
     NoTarget,
     #[error("Specify only one of tenant, subject, token and secret.")]
     SeveralTargets,
+    #[error("Nothing was revoked, because the value has {0} tokens or secrets. Revoke one at a time.")]
+    SeveralCredentials(usize),
     #[error("The token has no ID (`jti`). Revoke its user with `subject` instead.")]
     NoTokenId,
     #[error("The revocation of an API key cannot be undone. Delete the key, and create a new one.")]
@@ -67,7 +70,10 @@ pub async fn revoke(
     let undone = undone_token(&view.keyring, &request);
     let secret = match undone {
         Some(_) => None,
-        None => secret::in_request(&view.keyring, &request).map_err(AdminRejection::invalid)?,
+        None => {
+            check_single_credential(&view.keyring, &request).map_err(AdminRejection::invalid)?;
+            secret::in_request(&view.keyring, &request).map_err(AdminRejection::invalid)?
+        }
     };
 
     let (change, response) = if let Some(secret) = secret {
@@ -197,22 +203,29 @@ fn target(
     Ok(RevocationTarget { issuer, scope: whose })
 }
 
-/// Whether a whole JWT stands in place of its ID.
-fn is_jwt(text: &str) -> bool {
-    text.trim_start().starts_with("eyJ") && !api_key::may_be_api_key(text)
-}
-
 /// Whether a stored ID is a secret or a whole JWT. Nodes before protocol 11 store those like any other ID.
 fn is_credential(keyring: &Keyring, id: &str) -> bool {
-    is_jwt(id) || secret_scan::in_credential(keyring, id).is_some()
+    pasted::has_token(id) || secret_scan::in_credential(keyring, id).is_some()
 }
 
+/// A whole JWT may stand in place of its ID.
 fn token_id(text: &str) -> Result<String, InvalidRevocation> {
-    if !is_jwt(text) {
+    if !pasted::has_token(text) {
         return Ok(text.to_owned());
     }
-    let id = jwt::claims::all(text.trim()).into_iter().find(|(claim, _)| claim == "jti");
-    id.and_then(|(_, values)| values.first().map(ToString::to_string)).ok_or(InvalidRevocation::NoTokenId)
+    pasted::token_ids(text).pop_first().flatten().ok_or(InvalidRevocation::NoTokenId)
+}
+
+/// Revoking one of several would report success, and leave the others valid.
+fn check_single_credential(keyring: &Keyring, request: &RevokeRequest) -> Result<(), InvalidRevocation> {
+    for text in [&request.token, &request.secret].into_iter().flatten() {
+        let secrets = secret_scan::find(keyring, text);
+        let count = secrets.len() + pasted::token_ids(text).len();
+        if count > 1 && !secrets.contains(text.trim()) {
+            return Err(InvalidRevocation::SeveralCredentials(count));
+        }
+    }
+    Ok(())
 }
 
 /// The issuers whose service can name a revoked caller. Their identities have no token ID.

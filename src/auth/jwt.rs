@@ -8,6 +8,7 @@ pub mod jwks;
 pub mod key;
 mod key_set;
 pub mod mint;
+pub mod pasted;
 pub mod policy;
 mod rsa;
 pub mod token;

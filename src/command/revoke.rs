@@ -1,14 +1,13 @@
 //! `quorumgate revoke`: revokes tokens, API keys and client certificates before they expire.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use api::revocations::{REVOKE, RevokeRequest, RevokeResponse, StaleRoute};
 use api::{Matched, MatchedKind};
+use auth::jwt::pasted;
 use auth::{api_key, secret_scan};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gateway_io::note;
-use serde::Deserialize;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::key::{older_node, selector};
@@ -55,12 +54,16 @@ pub struct Revoke {
     admin: AdminArgs,
 }
 
-/// Omits the token, which is a secret.
+/// The messages omit the input, which is a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("The input is not a JWT with an ID (`jti`). Revoke its user with --subject instead.")]
-struct NoTokenId;
+enum InvalidInput {
+    #[error("The input is not a JWT with an ID (`jti`). Revoke its user with --subject instead.")]
+    NoTokenId,
+    #[error("Nothing was revoked, because the input has {0} tokens or secrets. Revoke one at a time.")]
+    Several(usize),
+}
 
-impl CommandFailure for NoTokenId {}
+impl CommandFailure for InvalidInput {}
 
 impl Revoke {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
@@ -114,14 +117,12 @@ impl Revoke {
         // A node of an older version would record a secret in `token`, but rejects `secret`.
         if token_from_stdin {
             let text = gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
-            // A log may keep a JWT without its signature.
-            if api_key::may_be_api_key(&text) && token_id(&text).is_err() {
-                request.secret = Some(text.trim().to_owned());
-            } else {
+            if let Some(id) = token_id(&text)? {
                 // The ID is preferred, because the audit log can show it.
-                let id = token_id(&text)?;
                 let is_ambiguous = !undo && selector::is_taken_for_secret(admin, &id).await;
-                request.token = Some(if is_ambiguous { with_placeholder_signature(&text) } else { id });
+                request.token = Some(if is_ambiguous { text.trim().to_owned() } else { id });
+            } else {
+                request.secret = Some(text.trim().to_owned());
             }
         } else if !undo {
             request.secret = request.token.take_if(|token| secret_scan::resembles_generated(token.trim()));
@@ -208,33 +209,39 @@ fn clock_warning(at_ms: u64, sent_ms: u64, received_ms: u64) -> Option<String> {
     Some(format!("the cluster dated the revocation {}, {consequence}", print::date(at_ms)))
 }
 
-/// The `jti` claim of a JWT, which is not verified.
-fn token_id(token: &str) -> Result<String, NoTokenId> {
-    #[derive(Deserialize)]
-    struct Claims {
-        jti: String,
-    }
-    let payload = token.trim().split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let claims: Option<Claims> = payload.and_then(|payload| serde_json::from_slice(&payload).ok());
-    claims.map(|claims| claims.jti).ok_or(NoTokenId)
-}
+/// The `jti` claim of a JWT, which is not verified. `None`: the input is the secret of an API key.
+fn token_id(input: &str) -> Result<Option<String>, InvalidInput> {
+    let mut ids = pasted::token_ids(input);
+    let secrets = BTreeSet::from_iter(secret_scan::generated(input)).len();
 
-/// A node reads the ID only from a JWT with three parts, but does not verify it.
-fn with_placeholder_signature(token: &str) -> String {
-    token.trim().split('.').take(2).chain(["AA"]).collect::<Vec<_>>().join(".")
+    match ids.len() + secrets {
+        0 if api_key::may_be_api_key(input) => Ok(None),
+        1 if ids.is_empty() => Ok(None),
+        0 | 1 => ids.pop_first().flatten().map(Some).ok_or(InvalidInput::NoTokenId),
+        count => Err(InvalidInput::Several(count)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     #[test]
-    fn a_token_is_revoked_by_its_id() {
+    fn the_input_is_one_token_with_an_id_or_one_secret() {
         let token = |claims: &str| format!("e30.{}.c2ln\n", URL_SAFE_NO_PAD.encode(claims));
-        assert_eq!(token_id(&token(r#"{"jti":"7"}"#)).as_deref(), Ok("7"));
-        for text in ["", "a.b.c", &token("{}"), &token("7")] {
-            assert!(token_id(text).is_err(), "{text}");
+        let secret = format!("qg_{}\n", "a2".repeat(20));
+
+        assert_eq!(token_id(&token(r#"{"jti":"7"}"#)), Ok(Some("7".to_owned())));
+        for text in ["sk_live_7", &secret, &format!("See a.txt: {secret}.")] {
+            assert_eq!(token_id(text), Ok(None), "{text}");
         }
+        for text in ["a.b.c", &token("{}"), &token("7"), &token(r#"{"sub":"ann"}"#)] {
+            assert_eq!(token_id(text), Err(InvalidInput::NoTokenId), "{text}");
+        }
+        assert_eq!(token_id(&(token(r#"{"jti":"7"}"#) + &secret)), Err(InvalidInput::Several(2)));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use api::keys::KeyImport;
 use api::operators::Role;
 use api::usage::UsageKey;
 use api::{AuditRule, AuditedErrors, BodyContent, Description};
+use auth::jwt::pasted;
 use auth::{api_key, secret_scan};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request};
@@ -427,13 +428,15 @@ fn describe_value(method: &Method, field: Field, value: &Value) -> Option<String
         Value::Null | Value::Bool(false) if !can_be_cleared => None,
         Value::Array(items) if items.is_empty() && method != Method::PATCH => None,
         _ if field == Field::Secret => Some(REDACTED.to_owned()),
-        // A whole JWT, sent instead of its ID.
-        Value::String(text) if field == Field::Token && text.trim_start().starts_with("eyJ") => {
-            Some(REDACTED.to_owned())
-        }
+        Value::String(text) if field == Field::Token && is_whole_token(text) => Some(REDACTED.to_owned()),
         Value::String(text) if is_plain(text) => Some(text.clone()),
         value => Some(value.to_string()),
     }
+}
+
+/// Whether a JWT, which may be encrypted, was sent instead of its ID.
+fn is_whole_token(text: &str) -> bool {
+    text.trim_start().starts_with("eyJ") || pasted::has_token(text)
 }
 
 /// The number of tenants in an import, and the first ids.

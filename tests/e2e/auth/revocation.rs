@@ -105,6 +105,32 @@ fn a_token_without_its_signature_is_revoked() {
     }
 }
 
+#[test]
+fn a_pasted_token_is_revoked_and_not_recorded() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let token = token_with_id(&cluster, "7");
+
+    let (code, _, output) = command(&cluster, 0, &["revoke", "--token", &format!("Bearer {token}")]);
+
+    assert_eq!((code, cluster.decided(0, "/tokens", &token).status), (Some(0), 401), "{output}");
+    let signature = token.rsplit_once('.').expect("it has a signature").1;
+    for path in ["/v1/revocations", "/v1/audit"] {
+        assert!(!cluster.admin(0, path).body.contains(signature), "{path}");
+    }
+}
+
+#[test]
+fn several_credentials_in_one_value_are_rejected() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let [a, b] = ["a", "b"].map(|name| command(&cluster, 0, &["key", "create", name, "--scope", "read"]).1);
+    let [c, d] = ["7", "8"].map(|id| token_with_id(&cluster, id));
+
+    for value in [format!("{a}\n{b}"), format!("{c}\n{d}"), format!("{c} {a}")] {
+        let (code, _, error) = command(&cluster, 0, &["revoke", "--token", &value]);
+        assert!(code == Some(2) && error.contains("has 2 tokens or secrets"), "{error}");
+    }
+}
+
 fn token_with_id(cluster: &Cluster, id: &str) -> String {
     let secret = std::fs::read(cluster.folder.path().join("dev.secret")).expect("it was written");
     let grant = Grant {
