@@ -1,22 +1,12 @@
-# When the day ends, 576 tenants have an open request without a lease, because it exceeds a shadow quota.
+# When the day ends, 48 tenants have an open request without a lease, because it exceeds a shadow quota. Their leases take many reports.
 nodes: 1
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
 for: 1s
+bounds: {account_report_items: 4}
 start: "2026-03-29T23:59:58Z"
 traffic:
   - {route: api, tenant: a, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: b, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: c, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: d, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: e, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: f, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: g, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: h, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: i, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: j, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: k, tenants: 48, rate: 48/s, response_time: 10s}
-  - {route: api, tenant: l, tenants: 48, rate: 48/s, response_time: 10s}
 faults: []
 gateway:
   - |
