@@ -107,7 +107,7 @@ use self::tenant_index::TenantIndex;
 use crate::secret::SecretKey;
 
 /// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
-pub const PROTOCOL_MAX: u16 = 11;
+pub const PROTOCOL_MAX: u16 = 12;
 
 /// Advice for a feature that the cluster's protocol does not support yet.
 pub const UPGRADE_ALL: &str = "upgrade all nodes, start those that are down, and remove \
