@@ -8,4 +8,5 @@ mod misplaced_keys;
 pub mod node;
 mod since_protocol;
 pub(crate) mod spelling;
+pub mod suppression;
 pub(crate) mod variables;

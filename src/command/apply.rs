@@ -11,10 +11,10 @@ use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, Config
 use api::contracts::OperationChange;
 use api::monitoring::show_mebibytes;
 use api::{Call, Reply};
+use config::suppression::{self, Suppressions};
 use gateway_io::os::signals;
 use http::StatusCode;
 use loader::input::Input;
-use loader::suppression::{self, Suppressions};
 use loader::{LoadError, Loaded, load, load_input};
 use router::content_id::content_id;
 

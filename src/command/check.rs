@@ -12,8 +12,8 @@ use config::diagnostic::{Severity, render, render_at};
 use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
 use config::ids::QuotaName;
 use config::protocol::Feature;
+use config::suppression::{self, Suppressions};
 use loader::input::Input;
-use loader::suppression::{self, Suppressions};
 use loader::validation::{self, Secrets};
 use serde::Serialize;
 

@@ -12,7 +12,7 @@ use openapi::contract::store::ContractSet;
 use openapi::{Bundle, Finding, Findings};
 use state::contracts::ContractStore;
 
-use crate::suppression::Suppressions;
+use config::suppression::Suppressions;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ContractError {

@@ -3,7 +3,6 @@
 
 pub mod contract_files;
 pub mod input;
-pub mod suppression;
 pub mod validation;
 
 use std::path::{Path, PathBuf};

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use api::config::ConfigSource;
 use auth::secrets::{self, Secret};
-use config::diagnostic::{Diagnostic, Severity, locate, render, render_all_at};
+use config::diagnostic::{Severity, render, render_all_at};
 use config::gateway::GatewayConfiguration;
 use config::identity::{KeyMaterial, SecretSource};
+use config::suppression::Suppressions;
 use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
 use router::compile::prepare;
-use router::matching::lint;
+use router::lint::Lints;
 use router::policy::expressions::{self, Programs};
 
 use super::contract_files::ContractFiles;
-use super::suppression::Suppressions;
 
 /// Where the secrets of a gateway configuration are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,12 +79,11 @@ pub fn validate_without(
     }
 
     let suppressions = Suppressions::read(text, &document.routes);
-    let is_suppressed = |warning: &Diagnostic| suppressions.contains(warning);
-    let conflicts =
-        locate(text, lint::warnings_except(&document.listeners, &document.routes, &is_suppressed));
-    let of_expressions = locate(text, expressions::lint::warnings(&document, &programs));
-    let mut warnings =
-        render(name, text, &suppressions.apply([conflicts, checked.warnings, of_expressions].concat()));
+    let lints = Lints::of(&document, &programs, checked.warnings, &suppressions).located_in(text);
+    if !lints.unsafe_settings.is_empty() {
+        return Err(ValidationError::Invalid { diagnostics: lints.render_unsafe_settings(name, text) });
+    }
+    let mut warnings = render(name, text, &lints.warnings);
 
     let report = |severity, problems: &[Unusable]| {
         let messages = problems.iter().map(|problem| (problem.path.as_str(), problem.why.as_str()));
@@ -181,5 +180,38 @@ fn describe_absent(source: &SecretSource) -> String {
         SecretSource::Env(name) => {
             format!("secret variable {name} is not set in this environment; every node needs it")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADMIN: &str = "- {name: admin, match: {path: /admin}, upstream: u, access: {api_keys: true}}\n";
+
+    fn detour(name: &str) -> String {
+        format!(
+            "- {{name: {name}, match: {{path: /{name}}}, upstream: u, access: public, strip_prefix: true}}\n"
+        )
+    }
+
+    fn findings(routes: &str) -> String {
+        let text = format!("upstreams: {{u: {{endpoints: \"http://127.0.0.1:1\"}}}}\nroutes:\n{routes}");
+        match validate("gateway.yaml", Path::new(""), &text, Secrets::Elsewhere) {
+            Ok((_, warnings)) => warnings,
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_suppression_follows_its_route_and_hides_no_later_finding() {
+        let first = detour("v1");
+        let found = findings(&format!("{ADMIN}{first}"));
+        let (_, id) = found.split_once("[ID ").expect(&found);
+        let comment = format!("# suppress-warning: {} (reviewed)\n", &id[..16]);
+        assert_eq!(findings(&format!("{first}{comment}{ADMIN}")), "");
+
+        let later = findings(&format!("{comment}{ADMIN}{first}{}", detour("v2")));
+        assert!(later.contains("/v2/admin") && !later.contains("/v1/admin"), "{later}");
     }
 }

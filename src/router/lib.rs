@@ -7,6 +7,7 @@
 //! freshness  whether the cluster view is recent enough to serve from
 //! rule       a compiled route
 //! compile    compiles a revision
+//! lint       collects the unsafe settings and the warnings of a configuration
 //! manager    the router actor, which publishes each revision
 //! ```
 
@@ -15,6 +16,7 @@ pub mod compile;
 pub mod content_id;
 pub mod error;
 pub mod freshness;
+pub mod lint;
 pub mod manager;
 pub mod matching;
 pub mod policy;

@@ -121,6 +121,13 @@ impl<'a> Findings<'a> {
         diagnostic.help = Some(help.to_owned());
     }
 
+    /// Like [`Findings::warning`], for an [unsafe](Severity::Unsafe) setting. `help` shows the safe form.
+    pub fn unsafe_setting(&mut self, path: &ValuePath<'_>, sentence: impl Into<String>, help: &str) {
+        let diagnostic = self.key_error(path, sentence, "");
+        diagnostic.severity = Severity::Unsafe;
+        diagnostic.help = Some(help.to_owned());
+    }
+
     /// Adds an error about a key.
     pub fn key_error(
         &mut self,

@@ -33,6 +33,9 @@ impl Position {
 pub enum Severity {
     /// The file is rejected.
     Error,
+    /// The setting leaks data or admits too much. A new configuration is rejected unless a comment
+    /// [suppresses](crate::suppression) the finding. A stored one still parses and serves.
+    Unsafe,
     /// The file is accepted, but may not do what its author expects.
     Warning,
 }
@@ -94,6 +97,11 @@ impl Diagnostic {
         Self::warning(Position::NONE, path, sentence, help)
     }
 
+    /// Like [`Diagnostic::warning_at`], for an [unsafe](Severity::Unsafe) setting. `help` shows the safe form.
+    pub fn unsafe_at(path: impl Into<String>, sentence: impl Into<String>, help: impl Into<String>) -> Self {
+        Self { severity: Severity::Unsafe, ..Self::warning_at(path, sentence, help) }
+    }
+
     /// A warning, worded as a complete sentence.
     pub(crate) fn warning(
         position: Position,
@@ -150,7 +158,7 @@ impl From<&str> for Expected {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checked<T> {
     pub value: T,
-    /// In file order.
+    /// In file order. Includes the [unsafe](Severity::Unsafe) settings.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -181,7 +189,7 @@ pub fn conclude<T>(mut diagnostics: Vec<Diagnostic>, value: Option<T>) -> Parsed
 impl fmt::Display for Severity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Error => "error",
+            Self::Error | Self::Unsafe => "error",
             Self::Warning => "warning",
         })
     }
@@ -195,10 +203,13 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Gives each diagnostic the position that the key at its path has in `text`.
+/// Gives each diagnostic without a position that of the key at its path in `text`.
 pub fn locate(text: &str, mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
-    if let Some(tree) = diagnostics.first().and_then(|_| yaml::read_all(text).ok()) {
-        for diagnostic in &mut diagnostics {
+    let has_no_position = |diagnostic: &Diagnostic| diagnostic.line == Position::NONE.line;
+    if diagnostics.iter().any(has_no_position)
+        && let Ok(tree) = yaml::read_all(text)
+    {
+        for diagnostic in diagnostics.iter_mut().filter(|diagnostic| has_no_position(diagnostic)) {
             let position = yaml::find(&tree, &diagnostic.path).key;
             diagnostic.line = position.line;
             diagnostic.column = position.column;

@@ -45,23 +45,23 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn check_diagnostics<T>(text: &str, parsed: Parsed<T>) -> Option<T> {
-    let check_all = |diagnostics: &[Diagnostic], severity: Severity| {
+    let check_all = |diagnostics: &[Diagnostic], is_error: bool| {
         for diagnostic in diagnostics {
-            assert_eq!(diagnostic.severity, severity, "{diagnostic:?}");
+            assert_eq!(diagnostic.severity == Severity::Error, is_error, "{diagnostic:?}");
             // An excerpt would show the URL of a receiver, which can be a secret.
-            let omits_position = severity == Severity::Warning && diagnostic.path == "alerts";
+            let omits_position = !is_error && diagnostic.path == "alerts";
             assert!(omits_position || (diagnostic.line >= 1 && diagnostic.column >= 1), "{diagnostic:?}");
         }
         assert!(render("file", text, diagnostics).lines().count() >= diagnostics.len());
     };
     match parsed {
         Ok(checked) => {
-            check_all(&checked.warnings, Severity::Warning);
+            check_all(&checked.warnings, false);
             Some(checked.value)
         }
         Err(errors) => {
             assert!(!errors.is_empty(), "a file is rejected without an error");
-            check_all(&errors, Severity::Error);
+            check_all(&errors, true);
             None
         }
     }

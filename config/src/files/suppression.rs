@@ -1,16 +1,16 @@
-//! Suppresses single warnings, with comments of the form `# suppress-warning: ID`.
+//! Suppresses single warnings and unsafe settings, with comments of the form `# suppress-warning: ID`.
 //!
 //! An ID is a hash of the warning's place and message, so it covers no other warning. Comments are not part
 //! of the canonical configuration, so nodes of every version accept them.
 
 use std::collections::BTreeSet;
 
-use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Severity};
-use config::route::Route;
+use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Severity};
+use crate::route::Route;
 
-/// What `--deny-warnings` prints when it fails.
+/// Printed after the findings for which a configuration is rejected.
 pub const HELP: &str =
-    "help: to accept a warning that has an ID, add the line `# suppress-warning: ID` to the configuration";
+    "help: to accept a finding that has an ID, add the line `# suppress-warning: ID` to the configuration";
 
 const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0100_0000_01b3;
@@ -36,7 +36,7 @@ impl Suppressions {
         (!self.ids.contains(&id)).then(|| format!("{message} [ID {id}]"))
     }
 
-    pub(crate) fn contains(&self, diagnostic: &Diagnostic) -> bool {
+    pub fn contains(&self, diagnostic: &Diagnostic) -> bool {
         self.id_of(diagnostic).is_some_and(|id| self.ids.contains(&id))
     }
 
@@ -59,7 +59,7 @@ impl Suppressions {
     fn id_of(&self, diagnostic: &Diagnostic) -> Option<String> {
         let Diagnostic { severity, path, found, expected, .. } = diagnostic;
         // A warning about all routes reports an incomplete analysis, which can hide any other warning.
-        (*severity == Severity::Warning && path != "routes")
+        (*severity != Severity::Error && path != "routes")
             .then(|| self.id(path, &format!("{found}{expected}")))
     }
 
@@ -89,37 +89,11 @@ fn suppressed_id(line: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-    use crate::validation::{Secrets, validate};
-
-    const ADMIN: &str = "- {name: admin, match: {path: /admin}, upstream: u, access: {api_keys: true}}\n";
-
-    fn detour(name: &str) -> String {
-        format!(
-            "- {{name: {name}, match: {{path: /{name}}}, upstream: u, access: public, strip_prefix: true}}\n"
-        )
-    }
-
-    fn warnings(routes: &str) -> String {
-        let text = format!("upstreams: {{u: {{endpoints: \"http://127.0.0.1:1\"}}}}\nroutes:\n{routes}");
-        validate("gateway.yaml", Path::new(""), &text, Secrets::Elsewhere).expect("valid").1
-    }
 
     fn comment_for(warning: &str) -> String {
         let (_, id) = warning.split_once("[ID ").expect(warning);
         format!("# suppress-warning: {} (reviewed)\n", &id[..16])
-    }
-
-    #[test]
-    fn a_suppression_follows_its_route_and_hides_no_later_warning() {
-        let first = detour("v1");
-        let comment = comment_for(&warnings(&format!("{ADMIN}{first}")));
-        assert_eq!(warnings(&format!("{first}{comment}{ADMIN}")), "");
-
-        let later = warnings(&format!("{comment}{ADMIN}{first}{}", detour("v2")));
-        assert!(later.contains("/v2/admin") && !later.contains("/v1/admin"), "{later}");
     }
 
     #[test]
