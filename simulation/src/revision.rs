@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::diagnostic::{Severity, render};
+use config::diagnostic::{Diagnostic, Severity, render};
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::ids::{PlanName, QuotaName, TenantId};
@@ -82,7 +82,9 @@ impl Revision {
         if !errors.is_empty() {
             return Err(InvalidFile::new(name, &text, errors));
         }
-        let warnings = render(name, &text, &checked.warnings);
+        // An active revision can have unsafe settings, and must still be simulated.
+        let as_warning = |finding| Diagnostic { severity: Severity::Warning, ..finding };
+        let warnings = render(name, &text, &Vec::from_iter(checked.warnings.into_iter().map(as_warning)));
 
         let written = Arc::new(checked.value.clone());
         let mut document = checked.value;

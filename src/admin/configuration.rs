@@ -32,7 +32,7 @@ use state::view::View;
 pub use self::change::Change;
 use self::source::VerifiedSource;
 use super::AdminState;
-use super::access::{Principal, authorization, controller, misplaced_secrets};
+use super::access::{Principal, authorization, misplaced_secrets};
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
@@ -152,7 +152,7 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
     // longer updated.
     let is_orphaned = admin.controller.is_none()
         && listeners > 0
-        && last_change.is_some_and(|note| note.by == controller::NAME);
+        && last_change.is_some_and(|note| note.by == api::config::CONTROLLER_NAME);
 
     let voters = view.members.iter().filter(|member| member.voter);
     Json(Rollout {

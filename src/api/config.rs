@@ -15,6 +15,9 @@ use super::operation::{JSON, YAML};
 use super::operators::Role;
 use super::{AuditRule, AuditedErrors, BodyContent, Call, EmptyBody, NoQuery, Operation, Payload, schema};
 
+/// The Kubernetes controller's name in the audit trail and the revision history.
+pub const CONTROLLER_NAME: &str = "kubernetes-controller";
+
 /// The largest configuration in a request body.
 pub const YAML_BYTES_MAX: usize = GatewayConfiguration::JSON_BYTES_MAX;
 /// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.

@@ -56,6 +56,7 @@ pub struct Sources<'a> {
     /// Whether tenant IDs may appear in labels.
     pub names_tenants: bool,
     pub has_config_drift: bool,
+    pub unsafe_settings: usize,
     pub alerts_dropped: u64,
     /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
     pub usage_webhooks: [u64; 3],

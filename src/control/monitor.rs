@@ -35,6 +35,7 @@ mod tenant_search;
 mod tenant_traffic;
 mod timeline;
 mod unpriced_tools;
+mod unsafe_settings;
 mod upstreams;
 mod usage_history;
 mod waived_costs;
@@ -47,6 +48,7 @@ use api::monitoring::{EventKind, MachineStatus};
 use auth::jwks_refresh::JwksRefresh;
 use auth::{Authenticator, TokenEndpoint};
 use cluster::replica::{Quorum, Replica};
+use config::diagnostic::Diagnostic;
 use config::ids::NodeName;
 use gateway_io::stream::connection_limit::ConnectionLimit;
 use parking_lot::Mutex;
@@ -108,6 +110,8 @@ pub struct Monitor {
     timeline: Timeline,
     outages: Mutex<OutageLog>,
     pub drift: Mutex<DriftTracker>,
+    /// Those of the active revision. A non-voter does not look for them.
+    unsafe_settings: Mutex<Vec<Diagnostic>>,
     secrets: SecretReader,
     last_startup_obstacle: Mutex<Option<String>>,
     bucket_usage: BucketUsageCache,
@@ -130,6 +134,7 @@ impl Monitor {
             timeline,
             outages: Mutex::default(),
             drift: Mutex::default(),
+            unsafe_settings: Mutex::default(),
             secrets,
             last_startup_obstacle: Mutex::default(),
             bucket_usage: BucketUsageCache::default(),
@@ -181,6 +186,7 @@ impl Monitor {
             telemetry: &node.telemetry,
             names_tenants,
             has_config_drift: self.config_drift().is_some(),
+            unsafe_settings: self.unsafe_settings.lock().len(),
             alerts_dropped: notify::dropped_total(),
             usage_webhooks: *self.usage_webhooks.lock(),
             period_totals: self.usage_samples.totals(),

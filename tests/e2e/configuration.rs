@@ -8,4 +8,5 @@ mod large_configurations;
 mod memory_forecast;
 mod rejected_changes;
 mod rollback;
+mod unsafe_settings;
 mod unusable_configuration;

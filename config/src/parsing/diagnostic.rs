@@ -83,7 +83,8 @@ impl Diagnostic {
         self.message() + &self.help.as_ref().map(|help| format!(" (help: {help})")).unwrap_or_default()
     }
 
-    fn message(&self) -> String {
+    /// The path and the message on one line.
+    pub fn message(&self) -> String {
         let Self { path, found, expected, .. } = self;
         let separator = if path.is_empty() { "" } else { ": " };
         if expected.is_empty() {

@@ -28,7 +28,7 @@ use state::keyring::Keyring;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
 
-use super::{Principal, authorization, controller, dry_run, misplaced_secrets};
+use super::{Principal, authorization, dry_run, misplaced_secrets};
 use crate::offload::Lane;
 use crate::rejection::AdminRejection;
 use crate::{AdminState, configuration, names, routes};
@@ -212,7 +212,9 @@ fn is_audited(admin: &AdminState, operation: &Description, principal: &Principal
         AuditRule::Always => true,
         // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject
         // them.
-        AuditRule::ExceptController => admin.controller.is_none() || principal.name != controller::NAME,
+        AuditRule::ExceptController => {
+            admin.controller.is_none() || principal.name != api::config::CONTROLLER_NAME
+        }
         AuditRule::Never => false,
     }
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::config::ControllerState;
+use api::config::{CONTROLLER_NAME, ControllerState};
 use api::operators::Role;
 use api::{BodyContent, Description};
 use auth::secrets::{Secret, SecretError};
@@ -25,9 +25,6 @@ use world::{BootNs, World};
 use super::{Principal, audit, dry_run};
 use crate::rejection::AdminRejection;
 use crate::{AdminState, routes};
-
-/// The controller's name in the audit trail and the revision history.
-pub const NAME: &str = "kubernetes-controller";
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after its last request the controller counts as connected.
@@ -111,7 +108,7 @@ pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request
         )
     });
     // As the only writer, it must also be able to change the issuers that operators log in with.
-    let principal = Principal { name: NAME.to_owned(), role: Role::Owner, ..Principal::default() };
+    let principal = Principal { name: CONTROLLER_NAME.to_owned(), role: Role::Owner, ..Principal::default() };
     audit::handle(&admin, operation, principal, denied, request, next).await
 }
 

@@ -8,13 +8,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use api::config::ConfigSource;
-use config::diagnostic::{DIAGNOSTICS_MAX, Severity};
+use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Severity};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, KeyMaterial};
 use config::ids::IssuerName;
 use config::printable;
 use config::quota::OnCrash;
+use config::suppression::Suppressions;
 use control::revisions;
+use router::lint::Lints;
 use router::policy::expressions::{self, Programs};
 use state::revisions::{RevisionNote, StoredRevision};
 use state::view::View;
@@ -38,7 +40,7 @@ pub struct VerifiedSource {
 
 impl VerifiedSource {
     /// Reads the body of `POST /v1/config`: [`ConfigSource`] as JSON if `is_parsed`, otherwise YAML or
-    /// canonical JSON.
+    /// canonical JSON. The client that has parsed the YAML has also run the lints, which can take seconds.
     pub fn from_request(body: String, is_parsed: bool) -> Result<Self, AdminRejection> {
         if is_parsed {
             let ConfigSource { document, text, contracts } =
@@ -53,26 +55,18 @@ impl VerifiedSource {
         }
         match config::gateway::parse(&body) {
             Ok(checked) => {
-                let programs = Programs::compile(checked.value.expressions());
-                let errors = expressions::lint::errors(&checked.value, &programs, &body);
-                if !errors.is_empty() {
-                    return Err(AdminRejection::invalid(config::diagnostic::render(
-                        "document", &body, &errors,
-                    )));
-                }
-
+                let warnings = lint(&checked.value, checked.warnings, &body)?;
                 let key_files = key_files(&checked.value);
-                let warnings =
-                    router::matching::lint::warnings(&checked.value.listeners, &checked.value.routes)
-                        .into_iter()
-                        .chain(checked.warnings)
-                        .chain(expressions::lint::warnings(&checked.value, &programs));
-                let warnings = warnings.take(DIAGNOSTICS_MAX).map(|warning| warning.summary()).collect();
                 Ok(Self { warnings, ..Self::verified(checked.value, body, key_files) })
             }
             // The canonical form ignores unknown keys, so only its exact bytes are accepted.
             Err(errors) => match serde_json::from_str(&body).map(validated) {
                 Ok(Ok(document)) if document.to_canonical_json() == body.trim() => {
+                    // Some lints read the YAML, to which an operator can also add a suppression.
+                    let yaml = config::export::to_yaml(&document);
+                    if let Ok(checked) = config::gateway::parse(&yaml) {
+                        lint(&checked.value, checked.warnings, &yaml)?;
+                    }
                     Ok(Self::without_text(without_published(document)))
                 }
                 _ => Err(AdminRejection::invalid(config::diagnostic::render("document", &body, &errors))),
@@ -161,6 +155,25 @@ impl VerifiedSource {
     pub fn into_yaml(self) -> String {
         self.text.unwrap_or_else(|| config::export::to_yaml(&self.document))
     }
+}
+
+/// Rejects an invalid expression or an unsafe setting in `text`, and returns its warnings.
+fn lint(
+    document: &GatewayConfiguration,
+    of_parser: Vec<Diagnostic>,
+    text: &str,
+) -> Result<Vec<String>, AdminRejection> {
+    let programs = Programs::compile(document.expressions());
+    let errors = expressions::lint::errors(document, &programs, text);
+    if !errors.is_empty() {
+        return Err(AdminRejection::invalid(config::diagnostic::render("document", text, &errors)));
+    }
+
+    let lints = Lints::of(document, &programs, of_parser, &Suppressions::read(text, &document.routes));
+    if !lints.unsafe_settings.is_empty() {
+        return Err(AdminRejection::invalid(lints.located_in(text).render_unsafe_settings("document", text)));
+    }
+    Ok(lints.warnings.iter().take(DIAGNOSTICS_MAX).map(Diagnostic::summary).collect())
 }
 
 /// The key files of `text`, if it describes `document`.

@@ -86,6 +86,7 @@ pub enum AlertRule {
     QuorumMargin,
     SplitBrain,
     ConfigDrift,
+    UnsafeConfiguration,
     #[serde(rename = "node-silent")]
     NodeUnreachable,
     #[serde(rename = "node")]

@@ -331,6 +331,8 @@ catalog! {
         CONFIG_DRIFT: Gauge "quorumgate_configuration_drift" []
             "1 if the active revision differs from the files that `apply --report-drift` watches, such as \
              the Helm chart's ConfigMap.";
+        CONFIG_UNSAFE_SETTINGS: Gauge "quorumgate_configuration_unsafe_settings" []
+            "Settings of the active revision that `apply` would reject as unsafe. Always 0 on a non-voter.";
         CONFIG_INCOMPLETE: Gauge "quorumgate_configuration_incomplete" []
             "1 if this node cannot use part of the gateway configuration. Its status gives the reason.";
     }

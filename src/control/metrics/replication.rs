@@ -35,6 +35,7 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
     scrape.set(&catalog::SERVING_REVISION, routes.load().map_or(0, |published| published.revision.0));
     scrape.set(&catalog::CONFIG_INCOMPLETE, routes.all_problems().is_some());
     scrape.set(&catalog::CONFIG_DRIFT, sources.has_config_drift);
+    scrape.set(&catalog::CONFIG_UNSAFE_SETTINGS, sources.unsafe_settings as u64);
 
     let validity = replica.certificate().remaining(world.clock.wall());
     scrape.set_if_known(&catalog::CERTIFICATE_EXPIRES, validity.map(|left| left.as_secs()));

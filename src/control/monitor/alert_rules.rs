@@ -73,6 +73,7 @@ pub struct ClusterSnapshot {
     pub calendar_jump: Option<CalendarJump>,
     pub billing: Arc<BillingBacklog>,
     pub waived_costs: Vec<Alert>,
+    pub unsafe_settings: Option<Alert>,
     pub certificates: CertificateReport,
 }
 
@@ -84,6 +85,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(quorum_margin::alert(nodes));
     alerts.extend(split_brain(nodes));
     alerts.extend(super::drift::alert(nodes));
+    alerts.extend(snapshot.unsafe_settings.clone());
     alerts.extend(error_rate(nodes));
     alerts.extend(super::unpriced_tools::alerts(nodes));
     alerts.extend(super::cooldowns::alerts(nodes));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::monitoring::{Alert, EventKind};
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use gateway_io::outbound::HttpClient;
 use parking_lot::Mutex;
 use state::view::View;
@@ -53,7 +53,7 @@ impl Evaluator {
     pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let deliveries = join_all(self.receivers.iter().map(|receiver| receiver.deliver(&self.caller)));
-            join(self.watch(), deliveries).await;
+            join3(self.watch(), deliveries, self.monitor.find_unsafe_settings()).await;
         })
     }
 

@@ -19,7 +19,7 @@ use super::alert_rules::{self, ClusterSnapshot};
 use super::fan_out::{FanOutError, MonitorQuery};
 use super::node_report::{AlertReport, OverviewReport, select_tenants, top_tenants};
 use super::timeline::revision_summaries;
-use super::{Monitor, calendar, legacy, quota_usage, requests, slo};
+use super::{Monitor, calendar, legacy, quota_usage, requests, slo, unsafe_settings};
 use crate::certificate_report::CertificateReport;
 
 const ROUTES_MAX: usize = 20;
@@ -163,6 +163,7 @@ impl Monitor {
             pending_rollback: pending_rollback(view),
             billing: self.usage_samples.backlog(),
             waived_costs: self.usage_samples.waived_cost_alerts(),
+            unsafe_settings: unsafe_settings::alert(&self.unsafe_settings.lock()),
             certificates: CertificateReport::of(view, self.node.world.clock.wall()),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         }

@@ -273,6 +273,14 @@ groups:
           summary: The active revision differs from the deployed configuration files
           description: The files are invalid or were rejected, or `quorumgate history` shows a later change. See the log of `apply --watch`.
 
+      - alert: QuorumgateUnsafeConfiguration
+        expr: max by (cluster) (quorumgate_configuration_unsafe_settings) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The active configuration has unsafe settings
+          description: "`quorumgate show | quorumgate check -` lists each one with its safe form."
+
       - alert: QuorumgateConfigurationIncomplete
         expr: quorumgate_configuration_incomplete == 1
         for: 1m
