@@ -2,7 +2,7 @@
 
 use config::headers::{EditValue, Edits, HeaderValues, RewriteCookies};
 use config::route::Route;
-use config::template::{HeaderTemplate, Variable};
+use config::template::HeaderTemplate;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::header_names::lookalike_of;
@@ -207,10 +207,10 @@ impl HeaderEdits {
 
     /// Whether this header is set to the request ID, and depends on nothing else.
     pub fn sets_to_request_id(&self, name: &HeaderName) -> bool {
-        self.set.iter().filter(|(known, _)| known == name).any(|(_, rule)| {
-            matches!(rule, ValueRule::Template(template)
-                if template.names().all(|name| Variable::named(name) == Some(Variable::RequestId)))
-        })
+        self.set
+            .iter()
+            .filter(|(known, _)| known == name)
+            .any(|(_, rule)| matches!(rule, ValueRule::Template(template) if template.is_request_id()))
     }
 
     /// The value that this header is set to.

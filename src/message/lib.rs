@@ -28,6 +28,7 @@ pub mod identity_headers;
 pub mod interim;
 pub mod max_forwards;
 pub mod named_values;
+pub mod noise_headers;
 pub mod paths;
 pub mod proxy_headers;
 pub mod received;

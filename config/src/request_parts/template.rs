@@ -180,6 +180,11 @@ impl HeaderTemplate {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(Part::name)
     }
+
+    /// Whether it depends on nothing but the request ID.
+    pub fn is_request_id(&self) -> bool {
+        self.names().all(|name| Variable::named(name) == Some(Variable::RequestId))
+    }
 }
 
 impl TryFrom<String> for HeaderTemplate {

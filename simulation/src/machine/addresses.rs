@@ -53,7 +53,7 @@ pub const DATABASE_PORT: u16 = 8003;
 pub const SECRET_FILE: &str = "dev.secret";
 /// The header that identifies a request, in requests and in upstreams' responses.
 pub const NUMBER: &str = "x-number";
-/// Takes its place in requests that may get a stored response. The cache key of `stale_if_error` omits it.
+/// Takes its place in requests that may get a stored response or approval. Their cache keys omit it.
 pub const UNKEYED_NUMBER: &str = "x-varnish";
 pub const NUMBER_HEADERS: [&str; 2] = [NUMBER, UNKEYED_NUMBER];
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::access::{AuthProtocol, ForwardAuth};
 use config::identity::{Introspection, Issuer, SecretSource};
+use config::ids::RouteName;
 use config::route::Access;
 use config::web_url::WebUrl;
 
@@ -26,6 +27,21 @@ const PATH_PREFIX: &str = "/simulated-auth-service/";
 /// The issuer for which a request for `path` verifies a session.
 pub fn called_issuer(path: &str) -> Option<&str> {
     path.strip_prefix(PATH_PREFIX)
+}
+
+/// Whether some revision caches the approvals of a route, and none stores its responses.
+pub fn caches_only_approvals(revisions: &[Revision], name: &RouteName) -> bool {
+    let mut caches_approvals = false;
+    for Revision { document, .. } in revisions {
+        let Some(route) = document.routes.iter().find(|route| route.name == *name) else { continue };
+        if route.stale_if_error.is_some() || route.cache.is_some() {
+            return false;
+        }
+
+        let service = route.access.issuer_service(&document.issuers);
+        caches_approvals |= service.is_some_and(|(_, service)| !service.cache_for.is_zero());
+    }
+    caches_approvals
 }
 
 /// The issuer that the nodes get in place of one with this `service`.

@@ -15,7 +15,7 @@ use crate::machine::addresses::{
     CLIENTS, HostNumber, NUMBER, UNKEYED_NUMBER, client_host, upstream_host, upstream_ports,
 };
 use crate::revision::costs::CostSources;
-use crate::revision::{self, Revision, access};
+use crate::revision::{self, Revision, access, sessions};
 use crate::setup::CLIENTS_MAX;
 use crate::setup::client::{ClientPlan, Spread};
 
@@ -105,6 +105,8 @@ impl SimulatedCluster {
         // Logged requests have URLs of their own, which plans omit, so none may get another's response.
         let stores_responses = route.stale_if_error.is_some() || route.cache.is_some();
         let may_get_stored_response = stores_responses && client.replay.is_none();
+        let is_number_unkeyed =
+            may_get_stored_response || sessions::caches_only_approvals(&self.plan.setup.gateway, &route.name);
         // Runs of one log must have the same requests, however long their recovery takes.
         let whole_run = client.replay.is_some().then_some((0, self.plan.for_ms));
         Behaviour {
@@ -116,7 +118,7 @@ impl SimulatedCluster {
             credential: access::credential_sent(&self.plan.setup.gateway, &client.route, client.token),
             target: Arc::new(target),
             inputs: client.inputs.clone(),
-            number_header: if may_get_stored_response { UNKEYED_NUMBER } else { NUMBER },
+            number_header: if is_number_unkeyed { UNKEYED_NUMBER } else { NUMBER },
             every: Duration::from_nanos((client.rate.per_ns / client.rate.tokens).max(1)),
             at_once: client.at_once,
             spread: client.spread,

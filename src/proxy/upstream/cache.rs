@@ -34,7 +34,7 @@ mod purge_queue;
 mod stale;
 mod status;
 mod store;
-pub(super) mod variant;
+mod variant;
 mod write;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -3,7 +3,6 @@
 
 mod cache;
 mod store;
-mod tenant_history;
 
 use std::sync::Arc;
 
@@ -18,13 +17,11 @@ use message::{ext_authz, forwarded, grpc};
 use parking_lot::Mutex;
 use router::policy::forward_auth::{AuthCall, CacheKey, ForwardAuthClient, NewApproval};
 use tokio::time::{Instant, timeout};
-use tracing::{debug, warn};
+use tracing::debug;
 use world::BoxFuture;
 use world::capacity::Owner;
-use world::warnings::WarningLimiter;
 
 pub(super) use self::cache::ApprovalCache;
-use self::tenant_history::TenantHistory;
 use super::pool::{Pool, Traffic};
 use super::subrequest::{self, SubrequestError};
 use super::{Outgoing, cache_control};
@@ -39,35 +36,11 @@ const CACHED_MAX: usize = 10_000;
 pub struct CachingForwardAuth {
     pool: Arc<Pool>,
     pub(super) cache: Arc<Mutex<ApprovalCache>>,
-    tenants: Mutex<TenantHistory>,
-    warnings: Mutex<WarningLimiter>,
 }
 
 impl CachingForwardAuth {
     pub fn new(pool: Arc<Pool>) -> Self {
-        Self {
-            pool,
-            cache: Arc::new(Mutex::new(ApprovalCache::new(CACHED_MAX))),
-            tenants: Mutex::new(TenantHistory::new(CACHED_MAX)),
-            warnings: Mutex::default(),
-        }
-    }
-
-    fn warn_of_narrow_key(&self, new: &NewApproval<'_>, changed: &[&HeaderName]) {
-        let Some(suppressed) = self.warnings.lock().line("narrow-key", self.pool.world.clock.boot()) else {
-            return;
-        };
-
-        let changed: Vec<String> = changed.iter().map(|name| format!("{:.48}", name.as_str())).collect();
-        warn!(
-            route = %new.rule.route.name,
-            upstream = %new.service.upstream.name,
-            changed_headers = changed.join(","),
-            suppressed,
-            "The auth service returned different tenants for one credential, so the cache key is too narrow \
-             and a cached approval can bill the wrong tenant. Add the header that selects the tenant to \
-             `cache_by`, or to the service's `Vary`."
-        );
+        Self { pool, cache: Arc::new(Mutex::new(ApprovalCache::new(CACHED_MAX))) }
     }
 }
 
@@ -113,13 +86,7 @@ impl ForwardAuthClient for CachingForwardAuth {
 
     fn store(&self, new: &NewApproval<'_>, owner: Owner) {
         let Some(vary) = cache_control::approval_vary(&new.approval.headers) else { return };
-        let now = Instant::now();
-        self.cache.lock().insert(new, &vary, owner.clone(), now);
-
-        let conflict = self.tenants.lock().record(new, &vary, owner, now);
-        if let Some(changed) = conflict {
-            self.warn_of_narrow_key(new, &changed);
-        }
+        self.cache.lock().insert(new, &vary, owner, Instant::now());
     }
 }
 

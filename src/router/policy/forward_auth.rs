@@ -42,10 +42,8 @@ const RAW_TARGET: HeaderName = HeaderName::from_static("quorumgate-raw-uri");
 /// `Upgrade` itself would apply to the service's connection, and Jetty rejects it without `Connection`.
 const UPGRADE: HeaderName = HeaderName::from_static("x-forwarded-upgrade");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REDIRECT: &str = "x-auth-request-redirect";
-const REAL_IP_NAME: &str = "x-real-ip";
-const REAL_IP: HeaderName = HeaderName::from_static(REAL_IP_NAME);
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// One call of an auth service.
 pub struct AuthCall {
@@ -72,7 +70,6 @@ pub trait ForwardAuthClient: Send + Sync {
 
 /// An approval that a service has just returned.
 pub struct NewApproval<'a> {
-    pub rule: &'a RouteRule,
     pub service: &'a ForwardAuthRule,
     pub key: &'a CacheKey,
     /// The headers that the service has received.
@@ -101,9 +98,6 @@ pub struct ForwardAuthRule {
     /// Removes the client's headers that the service would trust as the gateway's.
     untrusted: HeaderEdits,
     edits: ForwardAuthEdits,
-    /// Whether `cache_by` alone cannot separate callers: it is empty, or names a header that is not the
-    /// client's to send.
-    needs_default_cache_by: bool,
 }
 
 impl ForwardAuthRule {
@@ -137,12 +131,6 @@ impl ForwardAuthRule {
             }
         }
 
-        let needs_default_cache_by = forward_auth.cache_by.is_empty()
-            || forward_auth.cache_by.iter().any(|name| {
-                forward_auth.copy_headers.contains(name)
-                    || forward_auth.headers.contains_key(name)
-                    || is_withheld(name, forward_auth)
-            });
         let untrusted = HeaderEdits::default();
         Ok(Self {
             settings: forward_auth.clone(),
@@ -156,7 +144,6 @@ impl ForwardAuthRule {
             copied,
             untrusted,
             edits: ForwardAuthEdits::default(),
-            needs_default_cache_by,
         })
     }
 
@@ -166,9 +153,7 @@ impl ForwardAuthRule {
 
     /// Keeps the service from deciding on a client's value that `route` replaces.
     pub(crate) fn with_edits_of(mut self, route: &Route) -> Result<Self, RouteError> {
-        let edits = ForwardAuthEdits::compile(route)?;
-        self.needs_default_cache_by |= self.settings.cache_by.iter().any(|name| edits.replaces(name));
-        self.edits = edits;
+        self.edits = ForwardAuthEdits::compile(route)?;
         Ok(self)
     }
 
@@ -179,9 +164,7 @@ impl ForwardAuthRule {
     pub fn removing<'n>(mut self, names: impl Iterator<Item = &'n String>) -> Result<Self, RouteError> {
         // The service authenticates by the client's cookies, even where its response replaces them for the
         // upstream.
-        let names: Vec<&String> = names.filter(|name| *name != "cookie").collect();
-        self.needs_default_cache_by |= names.iter().any(|name| self.settings.cache_by.contains(name));
-        self.untrusted = self.untrusted.removing(names.into_iter())?;
+        self.untrusted = self.untrusted.removing(names.filter(|name| *name != "cookie"))?;
         Ok(self)
     }
 

@@ -6,7 +6,6 @@
 
 use config::access::{CredentialLocation, ForwardAuth};
 use config::route::Route;
-use config::template::Variable;
 use http::header::{HeaderMap, HeaderName};
 use message::edits::ValueRule;
 use message::header_names::lookalike_of;
@@ -26,9 +25,8 @@ struct Edit {
 }
 
 impl Edit {
-    fn has_request_id(&self) -> bool {
-        matches!(&self.value, ValueRule::Template(template)
-            if template.names().any(|name| Variable::named(name) == Some(Variable::RequestId)))
+    fn is_request_id(&self) -> bool {
+        matches!(&self.value, ValueRule::Template(template) if template.is_request_id())
     }
 }
 
@@ -86,12 +84,14 @@ impl ForwardAuthEdits {
         }
     }
 
-    pub(crate) fn replaces(&self, name: &str) -> bool {
-        self.0.iter().any(|edit| edit.replaces && edit.name == name)
+    /// Whether the request ID replaces the client's values of this header, and nothing else is added.
+    pub(crate) fn sets_to_request_id(&self, name: &HeaderName) -> bool {
+        let mut edits = self.0.iter().filter(|edit| edit.name == *name);
+        edits.clone().any(|edit| edit.replaces) && edits.all(Edit::is_request_id)
     }
 
     /// The headers that belong in the cache key. A request ID would make every key unique.
     pub(crate) fn keyed_names(&self) -> impl Iterator<Item = &HeaderName> {
-        self.0.iter().filter(|edit| !edit.has_request_id()).map(|edit| &edit.name)
+        self.0.iter().filter(|edit| !edit.is_request_id()).map(|edit| &edit.name)
     }
 }

@@ -50,7 +50,7 @@ fn a_revocation_overrides_the_cached_approval_of_an_issuers_service() {
     });
     let gateway = "
 upstreams: {echo: {endpoints: 'http://@UPSTREAM@'}, auth: {endpoints: 'http://@AUTH@'}}
-issuers: {accounts: {service: {upstream: auth, path: /, cache_for: 1h, timeout: 1m}, tenant_claim: x-tenant}}
+issuers: {accounts: {service: {upstream: auth, path: /verify, cache_for: 1h, timeout: 1m}, tenant_claim: x-tenant}}
 routes: [{name: api, match: {path: /}, upstream: echo, access: {issuers: accounts, serve_stale_for: 1h}}]
 ";
     let cluster = Cluster::start(1, &gateway.replace("@AUTH@", &service.address.to_string()));
@@ -72,48 +72,5 @@ routes: [{name: api, match: {path: /}, upstream: echo, access: {issuers: account
     assert!(
         explained.contains("issuers.accounts.service") && explained.contains("tenant_claim"),
         "{explained}"
-    );
-}
-
-#[test]
-fn two_tenants_for_one_credential_cause_a_warning_unless_the_key_tells_them_apart() {
-    let service = Upstream::scripted(|_, request| {
-        let head = match (request.contains("globex"), request.contains("/varied")) {
-            (true, true) => "200 OK\r\nx-tenant: globex\r\nvary: x-org",
-            (false, true) => "200 OK\r\nx-tenant: acme\r\nvary: x-org",
-            (true, false) => "200 OK\r\nx-tenant: globex",
-            (false, false) => "200 OK\r\nx-tenant: acme",
-        };
-        Behavior::Respond(head, String::new())
-    });
-    let gateway = "
-upstreams: {echo: {endpoints: 'http://@UPSTREAM@'}, auth: {endpoints: 'http://@AUTH@'}}
-issuers: {own: {service: {upstream: auth, path: /verify, cache_for: 1h, timeout: 1m}, tenant_claim: x-tenant}}
-routes:
-  - {name: varied, match: {path: /varied}, upstream: echo, access: &own {issuers: own, serve_stale_for: 1h}}
-  - {name: by-path, match: {path: /orgs}, upstream: echo, access: *own}
-  - {name: narrow, match: {path: /narrow}, upstream: echo, access: *own}
-";
-    let cluster = Cluster::start(1, &gateway.replace("@AUTH@", &service.address.to_string()));
-
-    for (path, org) in [
-        ("/varied/1", "acme"),
-        ("/varied/2", "globex"),
-        ("/orgs/acme", "acme"),
-        ("/orgs/globex", "globex"),
-        ("/narrow/1", "acme"),
-        ("/narrow/2", "globex"),
-    ] {
-        let headers = [("authorization", "Token ann"), ("x-org", org)];
-        let response = request(cluster.nodes[0].http, "GET", path, &headers, "").expect("a response");
-        assert_eq!(response.status, 200);
-    }
-
-    cluster.wait_for_log(0, "too narrow");
-    let log = cluster.log(0);
-    let warning = log.lines().find(|line| line.contains("too narrow")).expect("a warning");
-    assert!(
-        warning.contains("x-org") && !warning.contains("varied") && !warning.contains("by-path"),
-        "{log}"
     );
 }

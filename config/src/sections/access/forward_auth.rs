@@ -67,13 +67,13 @@ section! {
         /// Timeout for the service's response, from the end of any body that it needs. On expiry the
         /// client gets 503.
         timeout: Duration = timeout().or("2s"),
-        /// How long an approval is cached for requests with the same method, host, target and `cache_by`
-        /// headers. The service's `Vary` and `Cache-Control: no-store` are honored.
+        /// How long an approval is cached for requests with the same client address, method, host, target and
+        /// headers. Trace IDs and incidental headers such as `User-Agent` may differ. The service's `Vary` and
+        /// `Cache-Control: no-store` are honored.
         cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("0s"),
-        /// The request headers that the decision depends on, in addition to the credential. They are part of
-        /// the cache key, so list every header that selects a tenant.
-        cache_by: Vec<String> =
-            texts(text(parse_header_name), 16).or_empty("`authorization`, `cookie` and `x-real-ip`"),
+        /// Further headers for the key of `cache_for`, such as `user-agent`. For an issuer's `service`, they
+        /// also count as credentials: a request with nothing in them or in `credential_from` is not cached.
+        cache_by: Vec<String> = texts(text(parse_header_name), 16).or_empty("none"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Which requests may reuse the approval of an auth service.
 
-use super::callers::{behind_a_proxy, get, route_in};
+use super::callers::{behind_a_proxy, get, route_in, route_of};
 use super::*;
 
 macro_rules! approval {
@@ -38,18 +38,51 @@ async fn calls(script: Script, requests: &[&str]) -> Vec<usize> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_value_of_a_header_in_vary_has_its_own_approval() {
+async fn any_header_that_the_service_may_read_separates_approvals() {
     let requests = [
         "x-org: acme\r\n",
         "x-org: globex\r\n",
-        "x-org: acme\r\nx-other: 1\r\n",
-        "x-org: globex\r\n",
+        "x-org: acme\r\n",
         "x-org: acme\r\nx-org: globex\r\n",
         "x-org: \r\n",
         "",
+        "sec-websocket-protocol: bearer, ann\r\n",
+        "sec-websocket-protocol: bearer, bob\r\n",
+    ];
+    assert_eq!(calls(approval!("x-a: 1"), &requests).await, [1, 2, 2, 3, 4, 5, 6, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn noise_separates_approvals_only_if_vary_names_it() {
+    let requests = [
+        "user-agent: a\r\n",
+        "user-agent: b\r\n",
+        "user-agent: a\r\nx-amzn-trace-id: 1\r\nsec-fetch-mode: cors\r\ngrpc-timeout: 1S\r\n",
         "",
     ];
-    assert_eq!(calls(approval!("vary: Origin, X-Org"), &requests).await, [1, 2, 2, 2, 3, 4, 5, 5]);
+    assert_eq!(calls(approval!("x-a: 1"), &requests).await, [1, 1, 1, 1]);
+    assert_eq!(calls(approval!("vary: Origin, User-Agent"), &requests).await, [1, 2, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_without_the_credential_reuses_no_approval() {
+    for (settings, credential) in [
+        ("", "x-api-key: k1"),
+        (", cache_by: cookie", "authorization: Bearer t1"),
+        (", cache_by: user-agent", "user-agent: monitor"),
+        // The client's value reaches the service beside the request ID.
+        ("}, headers: {request: {add: {x-key: {template: '{request_id}'}}}", "x-key: k1"),
+    ] {
+        let rule = route_of(&[&format!(
+            "{{name: v1, match: {{path: /v1}}, upstream: blue, access: public, \
+             forward_auth: {{upstream: gate, path: /verify, cache_for: 1m{settings}}}}}"
+        )]);
+        let mut client = Client::connect_to(approval!("x-a: 1"), rule).await;
+
+        client.request(&get(&format!("{credential}\r\n"))).await;
+        client.request(&get("")).await;
+        assert_eq!(client.seen_by("gate.test").len(), 2, "{credential}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,7 +93,7 @@ async fn only_no_store_and_an_unusable_vary_prevent_caching() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approval_covers_no_upgrade_and_no_other_user_of_a_proxy() {
+async fn an_approval_covers_no_upgrade_and_no_other_user_or_address_behind_a_proxy() {
     let requests = [
         "",
         "connection: upgrade\r\nupgrade: websocket\r\n",
@@ -68,5 +101,5 @@ async fn an_approval_covers_no_upgrade_and_no_other_user_of_a_proxy() {
         "x-forwarded-user: bob\r\n",
         "x-forwarded-for: 203.0.113.9\r\n",
     ];
-    assert_eq!(calls(approval!("x-a: 1"), &requests).await, [1, 2, 3, 4, 4]);
+    assert_eq!(calls(approval!("x-a: 1"), &requests).await, [1, 2, 3, 4, 5]);
 }

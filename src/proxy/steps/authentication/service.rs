@@ -12,7 +12,6 @@ use message::body_buffer::BufferBudget;
 use message::rejection::{AuthService, InvalidDecision, Rejection};
 use message::variables::{TemplateValues, Variables};
 use message::{header_values, paths};
-use router::RouteRule;
 use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::{AuthCall, CacheKey, ForwardAuthRule, NewApproval};
@@ -118,7 +117,7 @@ impl ServiceCalls<'_> {
             identity.pseudonym = Some(Box::new(service.pseudonym(&rule, &routed.received)));
         }
 
-        self.accept(&rule, service, obtained, owner_of(Some(&identity), routed));
+        self.accept(service, obtained, owner_of(Some(&identity), routed));
         Ok(Arc::new(identity))
     }
 
@@ -132,7 +131,7 @@ impl ServiceCalls<'_> {
         let Some(service) = &rule.forward_auth else { return Ok(()) };
 
         let obtained = self.obtain(routed, service, identity).await?;
-        self.accept(&rule, service, obtained, owner_of(identity, routed));
+        self.accept(service, obtained, owner_of(identity, routed));
         Ok(())
     }
 
@@ -242,10 +241,10 @@ impl ServiceCalls<'_> {
     }
 
     /// Caches an approval within the share of `owner`, and records its effects.
-    fn accept(&mut self, rule: &RouteRule, service: &ForwardAuthRule, obtained: Obtained, owner: Owner) {
+    fn accept(&mut self, service: &ForwardAuthRule, obtained: Obtained, owner: Owner) {
         let Obtained { approval, miss } = obtained;
         if let Some((key, request)) = miss.as_deref() {
-            let new = NewApproval { rule, service, key, request, approval: &approval };
+            let new = NewApproval { service, key, request, approval: &approval };
             self.services.forward_auth.store(&new, owner);
         }
 

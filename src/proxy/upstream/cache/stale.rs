@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use message::header_values;
+use message::noise_headers::is_noise;
 use message::rejection::{Fault, Rejection};
 use router::RouteRule;
 use world::BootNs;
@@ -243,7 +244,7 @@ impl StaleAccess {
                 Some(Placement { key, vary, keep_for })
             }
             (Visibility::Private, _) if !self.audience.is_verified() => None,
-            _ if vary.iter().any(|name| variant::is_unkeyed(name.as_str())) => None,
+            _ if vary.iter().any(|name| is_noise(name.as_str())) => None,
             _ => Some(Placement { key: self.key, vary: Vec::new(), keep_for }),
         }
     }

@@ -2,58 +2,10 @@
 
 use auth::caller_id::hash;
 use http::{HeaderMap, HeaderName};
+use message::noise_headers::is_noise;
 use router::RouteRule;
 
 use super::store::Digest;
-
-/// Headers that differ between a caller's requests for the same content.
-const INCIDENTAL_HEADERS: &[&str] = &[
-    "cache-control",
-    "dnt",
-    "forwarded",
-    "if-modified-since",
-    "if-none-match",
-    "pragma",
-    "priority",
-    "quorumgate-admitted-ns",
-    "quorumgate-charges",
-    "referer",
-    "upgrade-insecure-requests",
-    "user-agent",
-    "via",
-    "x-forwarded-for",
-];
-
-/// The IDs and timestamps that load balancers, CDNs and tracers add to each request. `baggage` is not among
-/// them, because it may name a user.
-const TRACING_HEADERS: &[&str] = &[
-    "b3",
-    "cf-ray",
-    "correlation-id",
-    "elastic-apm-traceparent",
-    "fly-request-id",
-    "newrelic",
-    "request-id",
-    "sentry-trace",
-    "traceparent",
-    "tracestate",
-    "uber-trace-id",
-    "x-amz-cf-id",
-    "x-amzn-trace-id",
-    "x-appgw-trace-id",
-    "x-arr-log-id",
-    "x-azure-ref",
-    "x-cloud-trace-context",
-    "x-correlation-id",
-    "x-queue-start",
-    "x-request-id",
-    "x-request-start",
-    "x-timer",
-    "x-varnish",
-    "x-vercel-id",
-];
-
-const UNKEYED_PREFIXES: &[&str] = &["sec-", "x-b3-", "x-datadog-"];
 
 /// The headers from which an upstream reconstructs the client's URL, and the gateway's feature flags.
 const ALWAYS_KEYED: &[&str] = &[
@@ -67,16 +19,9 @@ const ALWAYS_KEYED: &[&str] = &[
     "x-script-name",
 ];
 
-/// Whether [`for_caller`] leaves this header out.
-pub(in crate::upstream) fn is_unkeyed(name: &str) -> bool {
-    INCIDENTAL_HEADERS.contains(&name)
-        || TRACING_HEADERS.contains(&name)
-        || UNKEYED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix))
-}
-
 /// For one caller's response: every header that could affect it, since an unknown one may be a credential.
 pub(super) fn for_caller(rule: &RouteRule, headers: &HeaderMap) -> Digest {
-    digest(headers, |name| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name))
+    digest(headers, |name| !is_noise(name.as_str()) && !rule.edits.request.sets_to_request_id(name))
 }
 
 /// For a shared response: the headers in its `Vary`, and [`ALWAYS_KEYED`].

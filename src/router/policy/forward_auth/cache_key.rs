@@ -4,28 +4,19 @@ use std::collections::BTreeSet;
 
 use auth::{AccessRule, CallerId, caller_id};
 use config::access::{CredentialLocation, ForwardAuth};
-use config::template::Variable;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
+use message::credential;
+use message::noise_headers::is_noise;
 use message::received::Received;
-use message::{credential, forwarded};
 
-use super::{
-    FORWARDED_HOST, ForwardAuthRule, METHOD, NewApproval, PROTO, RAW_TARGET, REAL_IP_NAME, TARGET, UPGRADE,
-};
+use super::ForwardAuthRule;
 use crate::RouteRule;
 
-/// The headers that describe what a caller requests, and not who it is.
-const REQUEST_LINE: [HeaderName; 4] = [METHOD, TARGET, RAW_TARGET, UPGRADE];
-
-/// Digests of what the service's decision may depend on.
+/// A digest of what the service's decision may depend on: the route, the caller, and the request that the
+/// service gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CacheKey {
-    /// Covers the route, the host, the credential and the keyed headers.
-    pub caller: [u8; 32],
-    /// Also covers the method, the target and the upgrade.
-    pub request: [u8; 32],
-}
+pub struct CacheKey(pub [u8; 32]);
 
 impl CacheKey {
     /// The key of an approval that has these names in its `Vary`.
@@ -33,40 +24,19 @@ impl CacheKey {
         if names.is_empty() {
             return *self;
         }
-        Self { caller: extend(&self.caller, names, request), request: extend(&self.request, names, request) }
-    }
-}
-
-/// A digest of `digest` and of these headers. A missing header differs from an empty one.
-fn extend(digest: &[u8; 32], names: &[HeaderName], headers: &HeaderMap) -> [u8; 32] {
-    let mut parts = vec![digest.as_slice()];
-    for name in names {
-        parts.push(name.as_str().as_bytes());
-        parts.extend(headers.get_all(name).iter().map(|value| value.as_bytes()));
-        // No header value has a line break, so none can pass for the next name.
-        parts.push(b"\n");
-    }
-    caller_id::hash(&parts)
-}
-
-impl NewApproval<'_> {
-    /// The values by which the service names the tenant: an issuer's tenant claim, or the copied headers that
-    /// the route's quotas and other decisions read.
-    pub fn tenant(&self) -> Vec<&[u8]> {
-        let names: Vec<&str> = match &self.service.issuer {
-            Some(issuer) => vec![issuer.tenant_claim.as_str()],
-            None => {
-                let copied = self.service.copied.iter().map(HeaderName::as_str);
-                copied.filter(|name| self.rule.decision_headers.is_authenticated(name)).collect()
-            }
-        };
-        let values = names.into_iter().flat_map(|name| self.approval.headers.get_all(name));
-        values.map(|value| value.as_bytes()).collect()
+        self.with_headers(names.iter().map(HeaderName::as_str), request)
     }
 
-    /// The client's path and query.
-    pub fn target(&self) -> &[u8] {
-        self.request.get(TARGET).map(|target| target.as_bytes()).unwrap_or_default()
+    /// A key that also covers these headers. A missing header differs from an empty one.
+    fn with_headers<'n>(&self, names: impl IntoIterator<Item = &'n str>, headers: &HeaderMap) -> Self {
+        let mut parts = vec![self.0.as_slice()];
+        for name in names {
+            parts.push(name.as_bytes());
+            parts.extend(headers.get_all(name).iter().map(|value| value.as_bytes()));
+            // No header value has a line break, so none can pass for the next name.
+            parts.push(b"\n");
+        }
+        Self(caller_id::hash(&parts))
     }
 }
 
@@ -78,7 +48,7 @@ impl ForwardAuthRule {
         }
 
         // An issuer's approval names the caller. If the request has none of the configured credentials, the
-        // service has used something that the key lacks, and the next caller would get the same identity.
+        // service may have used something that the key lacks, and the next caller would get the same identity.
         let credentials = match self.issuer {
             Some(_) if !self.has_configured_credential(rule, received) => return None,
             Some(_) => self.credentials_digest(rule, received)?,
@@ -86,43 +56,34 @@ impl ForwardAuthRule {
         };
         let caller: &CallerId = head.extensions.get()?;
         let revision = rule.revision.0.to_le_bytes();
-        let mut parts = vec![rule.route.name.as_str().as_bytes(), &revision, caller.as_bytes(), &credentials];
+        let parts = [rule.route.name.as_str().as_bytes(), &revision, caller.as_bytes(), &credentials];
 
-        let origin = [FORWARDED_HOST, PROTO];
-        let set_by_gateway = origin
-            .iter()
-            .chain(rule.identity_headers.names())
-            .chain(self.edits.keyed_names())
-            .chain(self.keyed_templates());
-        let mut names: Vec<&str> = set_by_gateway.map(HeaderName::as_str).collect();
+        // The gateway cannot know which headers the service reads. The method, the host, the target and the
+        // client's address are among these too.
+        let sent = head.headers.keys().filter(|name| !is_noise(name.as_str()) && !self.is_request_id(name));
+        let mut names: BTreeSet<&str> = sent.map(HeaderName::as_str).collect();
+
+        // A header that the configuration names counts even if it is usually noise.
+        let set_by_gateway =
+            rule.identity_headers.names().chain(self.edits.keyed_names()).chain(self.keyed_templates());
+        names.extend(set_by_gateway.map(HeaderName::as_str));
         names.extend(self.settings.cache_by.iter().map(String::as_str));
-        if self.needs_default_cache_by {
-            names.extend(["authorization", "cookie", REAL_IP_NAME]);
-        }
         names.extend(locations(rule).iter().map(header_of));
-        if let Some(issuer) = &self.issuer {
-            // A caller may select its tenant or user in the header that the service confirms.
-            names.extend([issuer.tenant_claim.as_str(), issuer.client_claim.as_str()]);
-        }
 
-        // A proxy may identify the caller, as with `X-Forwarded-Client-Cert`.
-        let claims = head.headers.keys().filter(|name| forwarded::is_proxy_claim(name));
-        let claims = claims.filter(|name| !REQUEST_LINE.contains(name)).map(HeaderName::as_str);
-        names.extend(claims.collect::<BTreeSet<_>>());
-
-        for name in names {
-            for value in head.headers.get_all(name) {
-                parts.extend([name.as_bytes(), value.as_bytes()]);
-            }
-        }
-        let caller = caller_id::hash(&parts);
-        Some(CacheKey { caller, request: extend(&caller, &REQUEST_LINE, &head.headers) })
+        Some(CacheKey(caller_id::hash(&parts)).with_headers(names, &head.headers))
     }
 
-    /// The headers that are filled from a template. A request ID alone would make every key unique.
+    /// Whether the service gets only the request ID in this header, which would make every key unique.
+    fn is_request_id(&self, name: &HeaderName) -> bool {
+        match self.templates.iter().find(|(own, _)| own == name) {
+            Some((_, template)) => template.is_request_id(),
+            None => self.edits.sets_to_request_id(name),
+        }
+    }
+
+    /// The headers that are filled from a template, other than the request ID.
     fn keyed_templates(&self) -> impl Iterator<Item = &HeaderName> {
-        let is_id = |name: &str| Variable::named(name) == Some(Variable::RequestId);
-        self.templates.iter().filter(move |(_, it)| !it.names().all(is_id)).map(|(name, _)| name)
+        self.templates.iter().filter(|(_, template)| !template.is_request_id()).map(|(name, _)| name)
     }
 
     fn has_configured_credential(&self, rule: &RouteRule, received: &Received) -> bool {
