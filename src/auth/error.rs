@@ -20,6 +20,11 @@ pub enum AuthError {
         /// The credentials that the route accepts, such as "a token or an API key".
         accepted: Box<str>,
     },
+    /// `Missing` for a request that may not use a login session: 401.
+    #[error(
+        "a login session is not accepted from this origin, unless `cors` lists it with `credentials: true`"
+    )]
+    UnlistedOrigin,
     /// The user is unknown, or the password is not the one that was verified for it: 401.
     #[error("wrong user name or password")]
     WrongPassword,
@@ -120,6 +125,7 @@ impl AuthError {
             Self::Missing
             | Self::Login(_)
             | Self::Required { .. }
+            | Self::UnlistedOrigin
             | Self::WrongPassword
             | Self::TooManyPasswords => None,
             Self::Malformed { .. }
@@ -141,7 +147,9 @@ impl AuthError {
         match self {
             Self::Missing => Cow::Borrowed("this route requires a credential"),
             Self::Required { accepted } => Cow::Owned(format!("this route requires {accepted}")),
-            Self::WrongPassword | Self::TooManyPasswords => Cow::Owned(self.to_string()),
+            Self::UnlistedOrigin | Self::WrongPassword | Self::TooManyPasswords => {
+                Cow::Owned(self.to_string())
+            }
             Self::Malformed { .. } => Cow::Borrowed("the credential is not a well-formed token or API key"),
             Self::Invalid { .. } | Self::UnknownKey => Cow::Borrowed("the token is not valid here"),
             Self::Unsupported { reason } => Cow::Borrowed(*reason),

@@ -9,6 +9,7 @@ pub mod caller;
 mod captures;
 pub mod content_coding;
 pub mod credential;
+pub mod cross_origin;
 pub mod deadline;
 pub mod edits;
 pub mod ext_authz;

@@ -331,7 +331,9 @@ impl Rejection {
             Self::NoPartition => ProblemType::NoPartition,
             Self::NoBackend => ProblemType::NoBackend,
             Self::AddressDenied { .. } => ProblemType::AddressDenied,
-            Self::Auth(AuthError::Missing | AuthError::Required { .. }) => ProblemType::NoToken,
+            Self::Auth(AuthError::Missing | AuthError::Required { .. } | AuthError::UnlistedOrigin) => {
+                ProblemType::NoToken
+            }
             Self::Auth(AuthError::InsufficientScope { .. }) => ProblemType::InsufficientScope,
             Self::Auth(AuthError::WrongClaim { .. }) => ProblemType::WrongClaim,
             Self::Auth(AuthError::MissingClaim { .. }) => ProblemType::MissingClaim,

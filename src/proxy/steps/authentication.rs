@@ -238,6 +238,11 @@ impl Routed {
     /// Tells a client without a credential which ones the route accepts.
     fn name_credentials(&self, rejection: Rejection) -> Rejection {
         match (rejection, self.rule.route.access.credentials()) {
+            (Rejection::Auth(AuthError::Missing), Some(access))
+                if access.login && self.is_from_unlisted_origin() =>
+            {
+                AuthError::UnlistedOrigin.into()
+            }
             (Rejection::Auth(AuthError::Missing), Some(access)) => AuthError::required_by(access).into(),
             (other, _) => other,
         }

@@ -117,6 +117,11 @@ impl CorsRule {
         response
     }
 
+    /// Whether pages of this origin may send requests with their visitor's cookies.
+    pub fn allows_credentials(&self, origin: &HeaderValue) -> bool {
+        self.credentials && self.allows(origin)
+    }
+
     pub fn allows(&self, origin: &HeaderValue) -> bool {
         origin.to_str().is_ok_and(|origin| self.origins.iter().any(|origins| origins.has(origin)))
     }

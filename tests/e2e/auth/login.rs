@@ -7,7 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::support::signer::Signer;
-use crate::support::{Behavior, Cluster, GATEWAY, Response, Upstream, assert_fails, ok, request, wait_until};
+use crate::support::{
+    Behavior, Cluster, GATEWAY, Response, Upstream, assert_fails, ok, request, until_decided, wait_until,
+};
 
 /// Serves two issuers, `/main` and `/guests`, with one key.
 struct Provider {
@@ -99,7 +101,10 @@ fn gateway(provider: &Provider, upstream: &Upstream, leeway: &str) -> String {
             login: true}}}}\n\
          - {{name: api, match: {{path: /api}}, upstream: echo, access: {{issuers: [main], login: true, \
             scopes: [read], \
-           forward_credential: true, session_token: access_token}}}}\n\
+           forward_credential: true, session_token: access_token}}, \
+           cors: {{origins: ['https://app.test'], credentials: true}}}}\n\
+         - {{name: feed, match: {{path: /feed}}, upstream: echo, access: {{issuers: [main], login: true}}, \
+           cors: {{origins: ['https://app.test']}}}}\n\
          - {{name: admin, match: {{path: /admin}}, upstream: echo, access: {{issuers: [main], login: true, \
             scopes: [admin]}}}}\n\
          - {{name: home, match: {{path: /home}}, upstream: echo, access: {{issuers: [main], login: true, \
@@ -178,6 +183,35 @@ fn a_session_begins_only_with_an_id_token_of_its_issuer_and_client() {
         response.body.contains("authorization: Bearer ") && !response.body.contains("forged"),
         "{response:?}"
     );
+}
+
+#[test]
+fn a_page_of_another_origin_acts_with_the_session_only_if_cors_allows_it() {
+    let site = Site::start(1);
+    let cookie = format!("own=1; {}", site.session(json!({"sub": "ann"})));
+    let node = site.cluster.nodes[0].http;
+    let send = |method, path, origin: &str, more: &[(&str, &str)]| {
+        let headers = [&[("cookie", cookie.as_str()), ("origin", origin)], more].concat();
+        until_decided(|| request(node, method, path, &headers, "").expect("the node runs"))
+    };
+
+    assert_eq!(send("POST", "/web", &format!("http://{node}"), &[]).status, 200);
+    assert_eq!(send("GET", "/web", "https://blog.test", &[]).status, 200);
+    assert_eq!(send("POST", "/api", "https://app.test", &[]).status, 200);
+
+    let upgrade = [("connection", "upgrade"), ("upgrade", "websocket")];
+    for response in [
+        send("POST", "/web", "https://blog.test", &[]),
+        send("GET", "/web", "https://blog.test", &upgrade),
+        send("DELETE", "/api", "https://blog.test", &[]),
+        send("POST", "/feed", "https://app.test", &[]),
+    ] {
+        assert!(response.status == 401 && response.body.contains("this origin"), "{response:?}");
+    }
+
+    // and an optional route serves the request anonymously, with the application's own cookie
+    let response = send("POST", "/home", "https://blog.test", &[]);
+    assert!(response.body.contains("cookie: own=1") && !response.body.contains("x-user"), "{response:?}");
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use auth::login::{CookieCipher, Login, LoginError, Session};
 use auth::{AccessRule, AuthError, CredentialRule, Verifiers};
 use config::access::SessionToken;
-use http::HeaderValue;
+use http::header::{self, HeaderValue};
+use message::cross_origin;
 use message::received::Received;
 use message::rejection::Rejection;
 
@@ -70,9 +71,26 @@ impl Routed {
         })
     }
 
-    /// Looks for a login session in the cookies, and returns whether there is one.
+    /// Whether the request would let a page of another origin act as the logged-in user, although the route's
+    /// `cors` does not allow that.
+    pub(super) fn is_from_unlisted_origin(&self) -> bool {
+        if !cross_origin::is_unsafe_from_other_origin(&self.received) {
+            return false;
+        }
+
+        match (&self.rule.cors, self.received.headers().get(header::ORIGIN)) {
+            (Some(cors), Some(origin)) => !cors.allows_credentials(origin),
+            _ => true,
+        }
+    }
+
+    /// Looks for a login session that the request may use, and returns whether there is one.
     pub(super) fn find_session(&mut self, services: &StepServices) -> bool {
         let Some(RouteLogin { login, initial_cipher, .. }) = self.login() else { return false };
+        if self.is_from_unlisted_origin() {
+            return false;
+        }
+
         let cipher = services.tokens.cookie_cipher(initial_cipher);
         self.session = Session::find(cipher, &login.id, |name| self.received.cookie(name)).map(Box::new);
         self.session.is_some()
