@@ -106,6 +106,8 @@ impl CheckCall<'_> {
         if std::str::from_utf8(&self.body).is_ok() {
             request.body = self.body.clone();
         } else {
+            // A service that reads only `body` must not take this for a request without one.
+            request.body = text(&self.body).into();
             request.raw_body = self.body.clone();
         }
         request

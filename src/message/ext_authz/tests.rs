@@ -158,6 +158,6 @@ async fn a_request_is_described_as_envoy_does() {
     }
     assert!(!utf8.headers.contains_key("x-envoy-internal"));
 
-    let binary = described(b"\xff");
-    assert_eq!((binary.size, binary.body.len(), binary.raw_body.len()), (1, 0, 1));
+    let binary = described(b"a\xff");
+    assert_eq!((binary.size, &binary.body[..], &binary.raw_body[..]), (2, &b"a!"[..], &b"a\xff"[..]));
 }
