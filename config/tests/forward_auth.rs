@@ -2,38 +2,75 @@
 
 use std::path::Path;
 
+use quorumgate_config::diagnostic::Severity;
 use quorumgate_config::{gateway, node};
 
-/// The paths of the warnings, or `None` if the settings are rejected.
-fn warnings(settings: &str) -> Option<Vec<String>> {
-    let text = format!(
+fn with_service(settings: &str) -> String {
+    format!(
         "upstreams: {{a: {{endpoints: \"http://a\"}}}}\n\
          routes: [{{name: r, match: {{path: /}}, upstream: a, access: public, \
          forward_auth: {{upstream: a, {settings}}}}}]"
-    );
-    Some(gateway::parse(&text).ok()?.warnings.into_iter().map(|warning| warning.path).collect())
+    )
+}
+
+/// The paths of the warnings, or `None` if the settings are rejected.
+fn warnings(settings: &str) -> Option<Vec<String>> {
+    Some(gateway::parse(&with_service(settings)).ok()?.warnings.into_iter().map(|it| it.path).collect())
+}
+
+/// The severities of the findings of a configuration that parses.
+fn severities(text: &str) -> Vec<Severity> {
+    gateway::parse(text).expect(text).warnings.into_iter().map(|finding| finding.severity).collect()
 }
 
 #[test]
-fn oauth2_proxy_without_the_method_gets_a_warning() {
-    assert_eq!(warnings("path: /oauth2/auth").map(|paths| paths.len()), Some(1));
-    assert_eq!(warnings("path: /oauth2/auth, preserve_method: true"), Some(vec![]));
-}
-
-#[test]
-fn a_path_that_hides_the_request_from_the_service_gets_a_warning() {
+fn a_call_that_hides_the_method_or_the_path_from_the_service_is_unsafe() {
     for (settings, count) in [
-        ("path: '{path}'", Some(0)),
-        ("path: '/check{path}', preserve_method: true", Some(0)),
-        ("path: /, preserve_method: true", Some(0)),
-        ("path: /", Some(1)),
-        ("path: '/verify?rd={path}'", Some(1)),
-        ("path: '/check{uri}'", Some(1)),
+        ("path: /oauth2/auth", 1),
+        ("path: '/sso/oauth2/auth?allowed_groups=a', method: GET", 1),
+        ("path: /oauth2/auth, preserve_method: true", 0),
+        ("path: /", 1),
+        ("path: /, preserve_method: true", 0),
+        ("path: /, method: GET", 0),
+        ("path: /verify", 0),
+        ("path: '{path}'", 0),
+        ("path: '/check{path}', preserve_method: true", 0),
+        ("path: '/verify?rd={path}'", 1),
+        ("path: '/check{uri}'", 1),
+    ] {
+        let of_issuer = SERVICES.replace("path: /verify", settings);
+        for text in [with_service(settings), of_issuer] {
+            assert_eq!(severities(&text), vec![Severity::Unsafe; count], "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_generated_route_keeps_its_call_with_a_warning() {
+    let text = with_service("path: /oauth2/auth").replace("name: r", "name: r--0123456789ab");
+    assert_eq!(severities(&text), [Severity::Warning]);
+}
+
+#[test]
+fn a_variable_of_nginx_in_the_path_is_reported_and_a_fixed_method_excludes_the_ext_authz_form() {
+    for (settings, count) in [
         ("path: '/check$request_uri'", Some(1)),
         ("path: '{path}', method: GET", None),
         ("path: '{path}', preserve_method: false", None),
     ] {
         assert_eq!(warnings(settings).map(|paths| paths.len()), count, "{settings}");
+    }
+}
+
+#[test]
+fn a_pattern_in_the_claims_of_a_blocking_route_is_unsafe() {
+    for (status, severity) in [(403, Severity::Unsafe), (200, Severity::Warning)] {
+        let text = format!(
+            "issuers: {{id: {{issuer: 'https://id.example', audiences: api}}}}\n\
+             routes: [{{name: r, match: {{path: /, claims: {{email: '*@a.test'}}}}, access: {{issuers: id}}, \
+             respond: {{status: {status}}}}}]"
+        );
+        assert_eq!(severities(&text), [severity], "{status}");
     }
 }
 
@@ -44,16 +81,16 @@ fn the_ext_authz_form_needs_protocol_11() {
 }
 
 #[test]
-fn a_route_that_accepts_ambiguous_paths_gets_a_warning_with_the_safe_form() {
+fn a_route_with_a_service_accepts_ambiguous_paths_only_if_it_lists_them() {
     for (settings, count) in [
         ("profile: transparent", 1),
-        ("accept: empty-segments", 1),
+        ("profile: transparent\n    accept: empty-segments", 0),
         ("profile: transparent\n    accept: [encoded-dots, underscores]", 0),
     ] {
         let text = format!("{SERVICES}    {settings}\n");
         let only_issuer = text.replace("    forward_auth:", "    # forward_auth:");
         for text in [text, only_issuer] {
-            assert_eq!(gateway::parse(&text).unwrap().warnings.len(), count, "{text}");
+            assert_eq!(severities(&text), vec![Severity::Unsafe; count], "{text}");
         }
     }
 }

@@ -84,20 +84,6 @@ fn a_choice_takes_one_of_the_eight_places_and_one_of_the_sixteen_expressions() {
 }
 
 #[test]
-fn a_token_that_only_the_auth_service_or_only_the_upstream_gets_is_a_warning() {
-    let for_upstream = format!("headers: {{request: {{set: {TOKEN}}}}}");
-    let for_service = format!("forward_auth: {{upstream: a, path: /, headers: {TOKEN}}}");
-    for (keys, count) in [
-        (format!("{for_upstream}, forward_auth: {{upstream: a, path: /}}"), 1),
-        (for_service.clone(), 1),
-        (format!("{for_upstream}, {for_service}"), 0),
-    ] {
-        let warnings = format!("{:?}", parse(&source(&keys)).expect(&keys).warnings);
-        assert_eq!(warnings.matches("The auth service checks").count(), count, "{keys}: {warnings}");
-    }
-}
-
-#[test]
 fn settings_that_cannot_work_are_errors_at_their_key() {
     let sets_token = format!("headers: {{request: {{set: {TOKEN}}}}}");
     let choice = "{by: {value: v}, quotas: {a: p, b: q}}";

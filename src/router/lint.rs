@@ -6,6 +6,7 @@ use config::gateway::GatewayConfiguration;
 use config::suppression::{self, Suppressions};
 
 use crate::matching;
+use crate::policy::auth_lint;
 use crate::policy::expressions::{self, Programs};
 
 /// The findings that no comment suppresses. Each message ends with its ID.
@@ -28,8 +29,9 @@ impl Lints {
         let conflicts =
             matching::lint::warnings_except(&configuration.listeners, &configuration.routes, &is_suppressed);
         let of_expressions = expressions::lint::warnings(configuration, programs);
+        let of_tokens = auth_lint::findings(configuration, programs);
 
-        let findings = conflicts.into_iter().chain(of_parser).chain(of_expressions);
+        let findings = conflicts.into_iter().chain(of_parser).chain(of_expressions).chain(of_tokens);
         let (unsafe_settings, warnings) = findings.partition(|finding| finding.severity == Severity::Unsafe);
         Self { unsafe_settings: suppressions.apply(unsafe_settings), warnings: suppressions.apply(warnings) }
     }

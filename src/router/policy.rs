@@ -20,10 +20,12 @@
 //! flags             feature flags
 //! trusted_headers   identity headers that an upstream must never get from a client
 //! decision_headers  headers that routing decisions read, with the gateway's own values
+//! auth_lint         finds routes that accept a token which was not meant or not verified for them
 //! contract_lint     warns of routes that do not apply their contract as it is meant
 //! ```
 
 pub mod approved_edits;
+pub(crate) mod auth_lint;
 pub mod cache;
 pub mod challenge;
 pub mod contract_lint;

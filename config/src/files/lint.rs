@@ -28,7 +28,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
-    auth_services::check(configuration, &mut findings);
+    auth_services::check(tree, configuration, &mut findings);
     cache::check(configuration, &mut findings);
     claims::check(configuration, &mut findings);
     authentication::check(configuration, &mut findings);

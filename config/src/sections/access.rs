@@ -211,6 +211,11 @@ impl CredentialAccess {
         self.basic_auth.is_some() && self.issuers.is_empty() && !self.api_keys
     }
 
+    /// Whether `Authorization` is among the places that credentials are read from.
+    pub fn reads_authorization(&self) -> bool {
+        self.credential_locations().iter().any(CredentialLocation::is_authorization)
+    }
+
     /// Where credentials are read from.
     pub fn credential_locations(&self) -> Vec<CredentialLocation> {
         if !self.credential_from.is_empty() {

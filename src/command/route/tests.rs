@@ -145,7 +145,7 @@ fn headers_cookies_query_and_source_are_matched() {
 fn the_claims_of_an_auth_service_are_read_as_headers() {
     let text = "
 upstreams: {a: {endpoints: 'http://a'}}
-issuers: {own: {service: {upstream: a, path: /}, tenant_claim: X-Tenant}}
+issuers: {own: {service: {upstream: a, path: /verify}, tenant_claim: X-Tenant}}
 routes:
 - name: r
   match: {path: /}

@@ -60,7 +60,7 @@ quotas:
   device: {{key: {{header: x-device}}, limit: 1/1d}}
 routes:
   - {{name: user, match: {{path: /user}}, upstream: echo, access: public, quotas: [user], \
-     permission: {{upstream: auth, path: /, copy_headers: [x-user]}}}}
+     permission: {{upstream: auth, path: /verify, copy_headers: [x-user]}}}}
   - {{name: app, match: {{path: /app}}, upstream: echo, \
      access: {{issuers: [dev], tell_upstream: {{x-app: client}}}}, quotas: [app]}}
   - {{name: stripped, match: {{path: /stripped}}, upstream: echo, access: public, quotas: [app]}}
@@ -99,7 +99,7 @@ fn routing_decisions_do_not_read_a_clients_value_of_a_header_that_the_gateway_se
     // given routes that decide by headers that the gateway sets
     let auth = forward_auth();
     let [ann, bob] = ["ann", "bob"].map(named);
-    let common = "access: public, permission: {upstream: auth, path: /, copy_headers: [x-user]}";
+    let common = "access: public, permission: {upstream: auth, path: /verify, copy_headers: [x-user]}";
     let gateway = format!(
         "
 upstreams:

@@ -62,12 +62,6 @@ fn check_service(
         findings.key_error(&path.key("cache_for"), found, "only one of them").help =
             Some("a cached approval would admit a body that the service has not seen".into());
     }
-
-    if service.path.starts_with("/oauth2/auth") && !service.sends_client_method() {
-        let sentence = "oauth2-proxy evaluates every request as a GET, so a `--skip-auth-route` for GET \
-                        opens all methods. Set `preserve_method: true`.";
-        findings.key_warning(&path.key("path"), sentence.to_owned());
-    }
 }
 
 /// An issuer's service can name any tenant, so no team may decide which server that is.

@@ -4,7 +4,7 @@
 //! exempt, because the Gateway API lets them set any header.
 
 use super::names::Names;
-use crate::access::{Access, CredentialAccess, CredentialLocation};
+use crate::access::{Access, CredentialAccess};
 use crate::action::Action;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Expected;
@@ -26,8 +26,6 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     let routes = ValuePath::section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
         let path = routes.index(index);
-        check_unverified_token(route, &path, findings);
-
         let Some(headers) = &route.headers else { continue };
         if route.matches.is_none() || names.is_ordered(route) {
             continue;
@@ -77,33 +75,6 @@ fn check_other_sources(
     if route.access.as_ref().and_then(Access::credentials).is_some_and(forwards_authorization) {
         reject("`forward_credential`".to_owned());
     }
-
-    if let Some(Some(service)) = &route.forward_auth
-        && !service.headers.contains_key(NAME)
-    {
-        findings.warning(
-            &path.key("forward_auth"),
-            "The auth service checks the client's `Authorization`, but the upstream gets the route's.",
-            "set the same template in `forward_auth.headers`",
-        );
-    }
-}
-
-/// Warns if the auth service approves one token while the client can send another to the upstream.
-fn check_unverified_token(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    let Some(Some(service)) = &route.forward_auth else { return };
-    let is_name = |name: &String| name == NAME;
-
-    let edits = route.headers.iter().map(|headers| &headers.request);
-    let mut replaced = edits.flat_map(|it| it.set.keys().chain(&it.remove)).chain(&service.copy_headers);
-    let is_verified = route.access.as_ref().and_then(Access::credentials).is_some_and(reads_authorization);
-    if service.headers.contains_key(NAME) && !is_verified && !replaced.any(is_name) {
-        findings.warning(
-            &path.key("forward_auth"),
-            "The auth service checks the route's `Authorization`, but the upstream gets the client's.",
-            "set the same template in `headers.request.set`, or list the header in `headers.request.remove`",
-        );
-    }
 }
 
 fn has_credential(upstream: &Partial<Upstream>) -> bool {
@@ -113,9 +84,5 @@ fn has_credential(upstream: &Partial<Upstream>) -> bool {
 
 /// The token of a login session is forwarded in that header too.
 fn forwards_authorization(access: &CredentialAccess) -> bool {
-    access.forward_credential && (access.login || reads_authorization(access))
-}
-
-fn reads_authorization(access: &CredentialAccess) -> bool {
-    access.credential_locations().iter().any(CredentialLocation::is_authorization)
+    access.forward_credential && (access.login || access.reads_authorization())
 }

@@ -1,6 +1,6 @@
 //! Validates that a client which follows a route's OAuth metadata gets a token that the route accepts.
 
-use crate::access::{Access, CredentialLocation};
+use crate::access::Access;
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::identity::Issuer;
@@ -20,7 +20,7 @@ pub(super) fn check(
     let path = path.key("access");
     let path = path.key("resource_metadata");
 
-    if !access.credential_locations().iter().any(CredentialLocation::is_authorization) {
+    if !access.reads_authorization() {
         findings
             .key_error(
                 &path,

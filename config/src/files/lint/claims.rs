@@ -1,4 +1,4 @@
-//! Conditions on claims that reject the callers whom they are meant to admit.
+//! Conditions on claims that miss the callers whom they are meant to admit or to block.
 
 use crate::access::IdentityPart;
 use crate::configuration::GatewayConfiguration;
@@ -37,11 +37,22 @@ fn check_route(route: &Route, path: &ValuePath<'_>, findings: &mut Findings<'_>)
                 continue;
             };
 
+            // The callers that a blocking route misses get the next route.
+            let fails_open = section == "match" && route.is_blocking();
             let help = match rule {
+                Some(rule) if fails_open => {
+                    let negated = format!("!({rule})");
+                    let rule = format!("require: {{{}: {negated:?}}}", rule_name(name));
+                    format!("remove this route, and give the routes that it should block `{rule}`")
+                }
                 Some(rule) => format!("give the route `require: {{{}: {rule:?}}}` instead", rule_name(name)),
                 None => "use `access.scopes`, or `require` with `caller.plan` or `caller.tenant`".to_owned(),
             };
-            findings.warning(&path.key(section).key("claims").key(name), sentence, &help);
+            if fails_open {
+                findings.unsafe_setting(&path.key(section).key("claims").key(name), sentence, &help);
+            } else {
+                findings.warning(&path.key(section).key("claims").key(name), sentence, &help);
+            }
         }
     }
 

@@ -483,7 +483,7 @@ fn a_team_changes_neither_listeners_nor_their_routes() {
 }
 
 fn with_service(upstream: &str) -> String {
-    let issuer = format!("accounts: {{service: {{upstream: {upstream}, path: /, copy_headers: x-org}}}}");
+    let issuer = format!("accounts: {{service: {{upstream: {upstream}, path: /a, copy_headers: x-org}}}}");
     ACTIVE.replace("issuers: {main:", &format!("issuers: {{{issuer}, main:"))
 }
 
