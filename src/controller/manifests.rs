@@ -12,7 +12,7 @@ use config::printable;
 use gateway_io::bounded_read;
 use gateway_io::print::{notice, output};
 use kubernetes::{
-    CONTROLLER_NAME, Event, Kind, Object, ObjectKey, Objects, Observed, Settings, Translation, Translator,
+    CONTROLLER_NAME, Kind, Object, ObjectKey, Objects, Observed, Settings, Translation, Translator,
     is_valid_name,
 };
 use loader::input::list_files;
@@ -143,7 +143,6 @@ fn translate_with_services(
 ) -> Translation {
     let settings = Settings {
         assumes_references: !options.complete,
-        uses_peer_address: true,
         ingress_classes: ["quorumgate".to_owned(), options.ingress_class.clone()].into(),
         ..options.routing.settings()
     };
@@ -232,14 +231,6 @@ impl Report {
     fn add_translation(&mut self, translation: &Translation) {
         let mut checked = BTreeSet::from_iter(translation.statuses.iter().map(|update| &update.object.key));
         for event in translation.events.iter().chain(&translation.endpoint_sets.events) {
-            // The chart's values are unknown here.
-            if event.reason == Event::CLIENT_ADDRESS_HIDDEN {
-                let note = "It decides by the client's address, which needs the chart value \
-                            `controller.service.externalTrafficPolicy: Local` or a trusted proxy.";
-                self.add(&event.object, Level::Note, note);
-                continue;
-            }
-
             let level = if event.is_error { Level::Error } else { Level::Warning };
             self.add(&event.object, level, format!("{}: {}", event.reason, event.message));
             checked.insert(&event.object);

@@ -110,9 +110,6 @@ pub struct Event {
 }
 
 impl Event {
-    /// The reason of the warning that a route decides by an address which its Service hides.
-    pub const CLIENT_ADDRESS_HIDDEN: &'static str = "ClientAddressHidden";
-
     pub(crate) fn error(object: &Object, reason: &'static str, message: impl Display) -> Self {
         Self {
             object: object.key.clone(),

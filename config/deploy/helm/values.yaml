@@ -15,6 +15,7 @@ imagePullSecrets: []
 gateway:
   # The gateway configuration, as a map or a string (`--set-file gateway.config=gateway.yaml`).
   # Without one, a new cluster responds with 404, and an existing cluster keeps its active revision.
+  # Helm drops the comments of a map, so write a `suppress-warning` comment in a string, or in one of the `files`.
   #
   # Decide here what happens while most voters are down (docs/operate/quorum-loss.md):
   #   quorum_loss: {serve_for: 1h, rate_limits: whole}   the other pods keep serving, with approximate limits and no new revocations
@@ -69,7 +70,7 @@ controller:
     type: LoadBalancer
     annotations: {}
     labels: {}
-    # `Local` preserves the client address, which IP lists and limits by address need.
+    # As in `service.externalTrafficPolicy`.
     externalTrafficPolicy: ""
     loadBalancerClass: ""
     loadBalancerSourceRanges: []
@@ -164,7 +165,8 @@ service:
   # a `targetPort` if the listener has another port.
   extraPorts: []
   annotations: {}
-  # `Local` preserves the client address behind a NodePort or LoadBalancer.
+  # `Local` preserves the client address, which IP lists and limits by address need. It is the default for a LoadBalancer, unless
+  # `node.http.trusted_proxies` or `node.http.proxy_protocol.from` has a private network.
   externalTrafficPolicy: ""
   # With 0, Kubernetes chooses the port.
   nodePort: 0

@@ -8,7 +8,6 @@ use config::upstream::{Balance, HashBy};
 
 use super::Builder;
 use crate::object::{Kind, ObjectKey};
-use crate::output::Event;
 use crate::validation::RouteTemplate;
 
 impl Builder<'_> {
@@ -30,7 +29,7 @@ impl Builder<'_> {
              {effect}. An operator can set the chart value `controller.service.externalTrafficPolicy: \
              Local`, or behind a proxy `node.http.proxy_protocol` or `node.http.trusted_proxies`."
         );
-        self.warn(object, Event::CLIENT_ADDRESS_HIDDEN, message);
+        self.warn(object, "ClientAddressHidden", message);
     }
 
     fn hides_client_address(&self, kind: Kind) -> bool {

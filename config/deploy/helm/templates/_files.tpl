@@ -99,6 +99,19 @@ ranges of a CDN alone do not count.
 {{- if regexMatch `"(10\.|100\.(6[4-9]|[7-9][0-9]|1[01][0-9]|12[0-7])\.|172\.(1[6-9]|2[0-9]|3[01])\.|192\.168\.|f[cd]|\$)|/0"` $trusted }}true{{ end -}}
 {{- end }}
 
+{{/*
+The `externalTrafficPolicy` of a Service, which may be empty. Takes the root context and the Service's values. `Local` keeps the client's
+address. Behind a listed proxy, it would change the address from which that proxy connects.
+*/}}
+{{- define "quorumgate.trafficPolicy" -}}
+{{- $service := last . -}}
+{{- if $service.externalTrafficPolicy -}}
+{{ $service.externalTrafficPolicy }}
+{{- else if and (eq ($service.type | default "LoadBalancer") "LoadBalancer") (not (include "quorumgate.isBehindProxy" (first .))) -}}
+Local
+{{- end -}}
+{{- end }}
+
 {{/* The files of the gateway configuration, as the data of a ConfigMap. The placeholder is hidden, so it is not one of them. */}}
 {{- define "quorumgate.gatewayFiles" -}}
 {{- $files := deepCopy .Values.gateway.files -}}

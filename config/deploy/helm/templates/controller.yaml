@@ -5,6 +5,7 @@
 {{- $files := include "quorumgate.configurationExtras" . | fromJson }}
 {{- $serviceSpec := dict "type" "LoadBalancer" }}
 {{- range $key, $value := omit $controller.service "annotations" "labels" }}{{ if $value }}{{ $_ := set $serviceSpec $key $value }}{{ end }}{{ end }}
+{{- with include "quorumgate.trafficPolicy" (list . $controller.service) }}{{ $_ := set $serviceSpec "externalTrafficPolicy" . }}{{ end }}
 {{- $service := dict "metadata" (pick $controller.service "annotations" "labels") "spec" $serviceSpec }}
 {{- $ingressService := dict }}
 {{- range $key, $value := $controller.ingressService }}{{ if $value }}{{ $_ := set $ingressService $key $value }}{{ end }}{{ end }}

@@ -7,7 +7,10 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  {{- range $key, $value := pick .Values.service "externalTrafficPolicy" "ipFamilyPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- with include "quorumgate.trafficPolicy" (list . .Values.service) }}
+  externalTrafficPolicy: {{ quote . }}
+  {{- end }}
+  {{- range $key, $value := pick .Values.service "ipFamilyPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
   {{- if $value }}
   {{ $key }}: {{ toJson $value }}
   {{- end }}
