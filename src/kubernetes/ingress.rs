@@ -230,8 +230,11 @@ fn report(object: &Object, annotations: &Annotations, builder: &mut Builder<'_>)
                 builder.warn(object, "IgnoredAnnotation", format!("Ignored: {names}. {advice}"))
             }
             Handling::ClosePaths(_) | Handling::CloseHosts(_) if annotations.canary.is_some() => {
-                let message = format!("Ignored: {names}. A canary has the settings of its main Ingress.");
-                builder.warn(object, "IgnoredAnnotation", message);
+                let message = format!(
+                    "The canary gets no requests because of {names}. A canary has the settings of its main \
+                     Ingress, so remove them."
+                );
+                builder.error(object, "UnsupportedAnnotation", message);
             }
             Handling::ClosePaths(advice) | Handling::CloseHosts(advice) => {
                 let message = format!("The Ingress responds with 500 because of {names}. {advice}");

@@ -1,10 +1,11 @@
 //! TLS to the Services of an Ingress: `backend-protocol` and the `proxy-ssl-*` annotations.
 //!
 //! As in ingress-nginx, a pod's certificate is verified only on request, and only against the CA in
-//! `proxy-ssl-secret`.
+//! `proxy-ssl-secret`. Unlike there, a Service gets no requests if the requested verification is impossible.
 
 use serde_json::{Value, json};
 
+use crate::backend::Backend;
 use crate::builder::Builder;
 use crate::certificate::CertificateError;
 use crate::object::{Kind, Object};
@@ -13,12 +14,26 @@ use crate::object::{Kind, Object};
 pub(super) const ANNOTATIONS: [&str; 4] =
     ["proxy-ssl-secret", "proxy-ssl-verify", "proxy-ssl-name", "proxy-ssl-server-name"];
 
-const UNVERIFIED: &str = "The certificates of the pods are not verified. That needs `proxy-ssl-verify: \
-    \"on\"`, and a CA in `proxy-ssl-secret`.";
+pub(super) const UNVERIFIED: &str = "The Ingress responds with 500, because it has `proxy-ssl-verify` but \
+    cannot verify the pods. Write `backend-protocol: HTTPS` and `proxy-ssl-verify: \"on\"`, and name a \
+    Secret with `ca.crt` in `proxy-ssl-secret`. Or give the Service a BackendTLSPolicy.";
 
 /// `AUTO_HTTP`: the connection to a pod has TLS if the client's has.
 pub(super) fn follows_client(ingress: &Object) -> bool {
     annotation(ingress, "backend-protocol").is_some_and(|it| it.eq_ignore_ascii_case("AUTO_HTTP"))
+}
+
+/// Also true for an invalid value, such as `true`.
+pub(super) fn requests_verification(ingress: &Object) -> bool {
+    let is_off = |value: &str| value.eq_ignore_ascii_case("off") || value.eq_ignore_ascii_case("false");
+    annotation(ingress, "proxy-ssl-verify").is_some_and(|value| !is_off(value))
+}
+
+/// Whether the Ingress requests a verification that neither its annotations nor a BackendTLSPolicy provide.
+pub(super) fn lacks_verification(ingress: &Object, backend: &Backend, client_has_tls: bool) -> bool {
+    let is_plain_by_choice = follows_client(ingress) && !client_has_tls;
+    let is_verified = backend.settings.get("tls").is_some_and(|tls| tls["verify"] != false);
+    requests_verification(ingress) && !is_plain_by_choice && !is_verified
 }
 
 /// The `tls` of the upstream for one Service of the Ingress. `None` for plain HTTP.
@@ -45,11 +60,7 @@ pub(super) fn upstream_tls(
         return Ok(None);
     }
 
-    let verify = annotation(ingress, "proxy-ssl-verify").unwrap_or("off");
-    let verifies = verify == "on" && secret.is_some();
-    if !verifies && verify != "off" {
-        builder.warn(ingress, "IgnoredAnnotation", UNVERIFIED);
-    }
+    let verifies = annotation(ingress, "proxy-ssl-verify") == Some("on") && secret.is_some();
     let mut tls = json!({"verify": verifies});
 
     let namespace = &ingress.key.namespace;

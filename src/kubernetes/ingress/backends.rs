@@ -105,7 +105,8 @@ pub(super) fn resolve(
 
     let namespace = &object.key.namespace;
     builder.backend_tls.add_ancestor(&ObjectKey::new(Kind::Service, namespace, &service.name), &object.key);
-    let tls = if cert_manager::is_solver(&service.name) {
+    let is_solver = cert_manager::is_solver(&service.name);
+    let tls = if is_solver {
         None
     } else {
         let tls = backend_tls::upstream_tls(&ingress.object, &service.name, client_has_tls, builder);
@@ -113,5 +114,10 @@ pub(super) fn resolve(
     };
 
     let found = builder.backend(namespace, &service.name, &service.port(), Transport::Http { tls });
-    found.inspect_err(|error| builder.error(object, error.reason(), error)).ok()
+    let found = found.inspect_err(|error| builder.error(object, error.reason(), error)).ok()?;
+    if !is_solver && backend_tls::lacks_verification(&ingress.object, &found, client_has_tls) {
+        builder.error(object, "InvalidAnnotation", backend_tls::UNVERIFIED);
+        return None;
+    }
+    Some(found)
 }

@@ -1,7 +1,7 @@
 //! Canary Ingresses, which add a second backend to the paths of a main Ingress in the same namespace.
 //!
 //! The header decides first, then the cookie, and then the weight. All other settings are those of the main
-//! Ingress, so a canary cannot lift a protection.
+//! Ingress, so a canary cannot lift a protection. It cannot add one either, and gets no requests if it tries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use super::Ingress;
 use super::annotations::AnnotationParser;
+use super::backend_tls::requests_verification;
 use super::catalog::Handling;
+use super::snippet::Snippet;
 use super::spec::{IngressBackend, PathType};
 use crate::backend::Backend;
 use crate::builder::Builder;
@@ -170,17 +172,18 @@ pub(super) fn attach(
 
     for main in mains {
         let mut own = BTreeMap::new();
+        visit_backends(main, |location, _| own.extend(waiting.remove_entry(&location)));
+
+        own.retain(|_, canary| is_usable(&canary.ingress, main, builder));
+        for canary in own.values() {
+            warn_of_one_sided_affinity(&canary.ingress, main, builder);
+            attached.insert(canary.ingress.object.key.clone(), main.object.key.clone());
+        }
         visit_backends(main, |location, backend| {
-            if let Some(canary) = waiting.remove(&location) {
-                own.insert(canary.ingress.object.key.clone(), Arc::clone(&canary.ingress));
+            if let Some(canary) = own.remove(&location) {
                 backend.canary = Some(Arc::new(canary));
             }
         });
-        for (key, canary) in own {
-            warn_of_own_protections(&canary, main, builder);
-            warn_of_one_sided_affinity(&canary, main, builder);
-            attached.insert(key, main.object.key.clone());
-        }
     }
 
     for ((_, host, _), canary) in waiting {
@@ -213,17 +216,37 @@ fn by_location(oldest_first: Vec<Ingress>, builder: &mut Builder<'_>) -> BTreeMa
     canaries
 }
 
-fn warn_of_own_protections(canary: &Ingress, main: &Ingress, builder: &mut Builder<'_>) {
-    let own = &canary.annotations;
-    let theirs = &main.annotations;
-    let differs = own.protections != theirs.protections || own.policy != theirs.policy;
-    if (own.is_restricted() && differs) || (own.client_auth.is_some() && theirs.client_auth.is_none()) {
+fn is_usable(canary: &Ingress, main: &Ingress, builder: &mut Builder<'_>) -> bool {
+    // Its annotations have been reported.
+    if canary.annotations.is_closed() {
+        return false;
+    }
+
+    if has_own_protection(canary, main) {
         let message = format!(
-            "The access annotations of a canary are ignored. Its requests have the protections of {}.",
+            "The canary gets no requests, because they would have only the protections of {}. Give that \
+             Ingress the same annotations, or remove them from the canary.",
             main.object.key
         );
-        builder.warn(&canary.object, "IgnoredAnnotation", message);
+        builder.error(&canary.object, "InvalidAnnotation", message);
+        return false;
     }
+    true
+}
+
+/// Whether the canary has a protection that its requests would not get from `main`.
+fn has_own_protection(canary: &Ingress, main: &Ingress) -> bool {
+    let own = &canary.annotations;
+    let theirs = &main.annotations;
+
+    let has_own_snippet = (own.snippet.denies_requests() && own.snippet != theirs.snippet)
+        || (own.server_snippet.as_deref().is_some_and(Snippet::denies_requests)
+            && own.server_snippet != theirs.server_snippet);
+    !own.protections.is_covered_by(&theirs.protections)
+        || (own.policy.is_some() && own.policy != theirs.policy)
+        || (own.client_auth.is_some() && own.client_auth != theirs.client_auth)
+        || (requests_verification(&canary.object) && !requests_verification(&main.object))
+        || has_own_snippet
 }
 
 fn warn_of_one_sided_affinity(canary: &Ingress, main: &Ingress, builder: &mut Builder<'_>) {

@@ -134,8 +134,12 @@ const CATALOG: &[(&str, Handling)] = &[
     ),
     ("limit-rate limit-rate-after", Handling::Ignore("The bandwidth of responses is not limited.")),
     (
-        "secure-backends secure-verify-ca-secret grpc-backend",
+        "secure-backends grpc-backend",
         Handling::Ignore("ingress-nginx has replaced it with `backend-protocol`."),
+    ),
+    (
+        "secure-verify-ca-secret",
+        Handling::ClosePaths("Name the CA in `proxy-ssl-secret`, and write `proxy-ssl-verify: \"on\"`."),
     ),
     (
         "enable-modsecurity enable-owasp-core-rules modsecurity-* lua-resty-waf*",

@@ -19,7 +19,7 @@ use crate::validation::json_bytes;
 const DEFAULT_DEPTH: u32 = 1;
 const DEPTH_MAX: u32 = 6;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct ClientAuth {
     secret: String,
     /// Its `ca` is empty until the Secret has been read.

@@ -18,6 +18,10 @@ impl DirectResponse {
         matches!(self, Self::Redirect { location, .. } if location.uses_groups())
     }
 
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Fixed { status: 400.., .. })
+    }
+
     /// The keys of a route.
     pub fn settings(&self, path: &PathVariables) -> Map<String, Value> {
         let respond = match self {

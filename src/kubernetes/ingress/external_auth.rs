@@ -71,8 +71,11 @@ impl ExternalAuth {
             "original_request_headers": true,
             "timeout": "60s",
         });
-        if let Some(method) = parser.string("auth-method") {
-            settings["method"] = method.into();
+        match parser.string("auth-method") {
+            Some(method) => settings["method"] = method.into(),
+            // oauth2-proxy ignores X-Original-Method, so an exemption for GET would open all methods.
+            None if is_oauth2_proxy(&url) => settings["preserve_method"] = true.into(),
+            None => settings["method"] = "GET".into(),
         }
         let has_variables =
             Handling::Ignore("The service gets the requested path in X-Auth-Request-Redirect.");
@@ -132,6 +135,10 @@ impl ExternalAuth {
         }
         Ok((service, settings))
     }
+}
+
+fn is_oauth2_proxy(url: &WebUrl) -> bool {
+    url.path.split('?').next().is_some_and(|path| path.ends_with("/oauth2/auth"))
 }
 
 fn normalize(url: &str) -> String {

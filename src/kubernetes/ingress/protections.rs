@@ -45,6 +45,11 @@ pub(super) enum ProtectionError {
          Ingresses the same settings."
     )]
     ClientCaConflict(String),
+    #[error(
+        "The `return` of `server-snippet` cannot deny requests, because {0} has the `server-snippet` of an \
+         older Ingress. Move it to `configuration-snippet`, or to that older snippet."
+    )]
+    UnusedServerSnippet(String),
     #[error(transparent)]
     AuthUrl(#[from] AuthUrlError),
     #[error(transparent)]
@@ -59,7 +64,7 @@ pub(super) enum ProtectionError {
     Limit(#[from] LimitExceeded),
 }
 
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 pub(super) struct Protections {
     allow: Vec<IpNet>,
     deny: Vec<IpNet>,
@@ -132,6 +137,22 @@ impl Protections {
 
     pub fn is_empty(&self) -> bool {
         !self.restricts_clients() && self.limits.is_empty()
+    }
+
+    /// Whether `other` has each of these protections, and exempts no further client from it.
+    pub fn is_covered_by(&self, other: &Self) -> bool {
+        let is_within = |inner: &[IpNet], outer: &[IpNet]| {
+            inner.iter().all(|network| outer.binary_search(network).is_ok())
+        };
+
+        let has_lists =
+            (self.allow.is_empty() || self.allow == other.allow) && is_within(&self.deny, &other.deny);
+        let has_authentication = (self.basic_auth.is_none() || self.basic_auth == other.basic_auth)
+            && (self.external_auth.is_none() || self.external_auth == other.external_auth)
+            && (!self.has_authentication() || is_within(&other.without_auth, &self.without_auth));
+        let has_limits = self.limits.is_empty()
+            || (self.limits == other.limits && is_within(&other.without_limits, &self.without_limits));
+        has_lists && has_authentication && has_limits
     }
 
     /// Whether it has more than IP lists.

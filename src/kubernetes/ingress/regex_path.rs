@@ -28,6 +28,26 @@ pub(super) fn has_operators(path: &str) -> bool {
     path.contains(|c| c != '.' && SPECIAL.contains(c))
 }
 
+/// The expression that a path was meant to be, if it is certainly a pattern: `/admin/*`, `/users/:id`,
+/// `/users/{id}` or `/admin(/|$)(.*)`. `None` for a name such as `/$metadata` or `/c++`.
+pub(super) fn intended_expression(path: &str) -> Option<String> {
+    let is_pattern = path.contains(['*', '|', '[', '{']) || path.contains("/:") || path.contains(".+");
+    if !is_pattern && !path.ends_with('$') {
+        return None;
+    }
+
+    let convert = |segment: &str| {
+        if segment.starts_with(':') || (segment.starts_with('{') && segment.ends_with('}')) {
+            "[^/]+".to_owned()
+        } else if segment.starts_with('*') {
+            format!(".*{}", segment.trim_start_matches('*'))
+        } else {
+            segment.to_owned()
+        }
+    };
+    Some(path.split('/').map(convert).collect::<Vec<_>>().join("/"))
+}
+
 /// An expression for all paths that begin with `path`, even within a segment.
 pub(super) fn string_prefix(path: &str) -> String {
     let escape = |c| SPECIAL.contains(c).then_some('\\').into_iter().chain([c]);

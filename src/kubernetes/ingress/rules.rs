@@ -10,9 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, json};
 
 use super::annotations::HttpsRedirect;
-use super::direct_response::{is_url, redirect_to, rewrite_to_url};
+use super::direct_response::{DirectResponse, is_url, redirect_to, rewrite_to_url};
 use super::protections::{ProtectionError, ResolvedProtections};
-use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
+use super::regex_path::{
+    RegexPath, RegexPathError, has_operators, intended_expression, is_prefix_like, literal_prefix,
+    string_prefix,
+};
 use super::snippet::LOCATIONS_MAX;
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::variables::PathVariables;
@@ -218,6 +221,16 @@ impl HostTranslator<'_, '_> {
             return self.regex_rule(&id, text, is_exact, variables);
         }
 
+        if is_restricted && let Some(expression) = self.bypassed_pattern(path) {
+            let rule = self.regex_rule(&id, &expression, is_exact, variables);
+            let message = format!(
+                "{text} is not a regular expression here, so its requests would reach the same Service \
+                 through a public path. They get 500. Write a plain prefix, or set `use-regex` and write \
+                 {expression}."
+            );
+            self.builder.error(&ingress.object, "LiteralPath", &message);
+            return Rule { failure: Some(message), ..rule };
+        }
         if has_operators(text) {
             let message =
                 format!("The path {text} is matched literally. For a regular expression, set `use-regex`.");
@@ -233,6 +246,13 @@ impl HostTranslator<'_, '_> {
             }
             _ => self.rule(&id, PathMatch::Prefix(text.to_owned()), tier),
         }
+    }
+
+    /// The expression that a literal path was meant to be, if a public path gets its requests instead.
+    fn bypassed_pattern(&self, path: &IngressPath) -> Option<String> {
+        let expression = intended_expression(path.text())?;
+        let service = path.backend.service_key(&self.ingress.object.key.namespace)?;
+        self.host.serves_openly(literal_prefix(&expression), service).then_some(expression)
     }
 
     fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool, variables: &mut PathVariables) -> Rule {
@@ -372,6 +392,11 @@ impl HostTranslator<'_, '_> {
             && let Some(Err(error)) = &self.host.passthrough
         {
             return Err(error.clone().into());
+        }
+        let own_response =
+            self.ingress.annotations.server_snippet.as_ref().and_then(|it| it.response.as_ref());
+        if own_response.is_some_and(DirectResponse::is_denial) && self.host.direct_response().is_none() {
+            return Err(ProtectionError::UnusedServerSnippet(self.name.to_owned()));
         }
         nested_locations::check(self.nested_locations(), self.ingress, paths)?;
         if let Some(own) = &self.ingress.annotations.client_auth

@@ -103,6 +103,12 @@ impl Snippet {
         !self.request_headers.is_empty() || self.upstream_host.is_some()
     }
 
+    /// Whether it returns an error status for all paths, or for a location.
+    pub fn denies_requests(&self) -> bool {
+        self.response.as_ref().is_some_and(DirectResponse::is_denial)
+            || self.locations.iter().any(Location::is_blocking)
+    }
+
     pub fn has_only_locations(&self) -> bool {
         let edits_response = !self.response_headers.is_empty() || !self.added_headers.is_empty();
         !self.locations.is_empty() && self.response.is_none() && !edits_response

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::canary::Canary;
 use crate::backend::PortRef;
 use crate::cert_manager;
-use crate::object::{Kind, Object, Objects};
+use crate::object::{Kind, Object, ObjectKey, Objects};
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -102,6 +102,13 @@ impl IngressPath {
     pub fn is_acme_solver(&self) -> bool {
         let service = self.backend.service.as_ref();
         self.is_acme_challenge() && service.is_some_and(|it| cert_manager::is_solver(&it.name))
+    }
+}
+
+impl IngressBackend {
+    /// `namespace` is that of the Ingress.
+    pub fn service_key(&self, namespace: &str) -> Option<ObjectKey> {
+        Some(ObjectKey::new(Kind::Service, namespace, &self.service.as_ref()?.name))
     }
 }
 

@@ -44,6 +44,8 @@ pub(super) struct IngressHost {
     restricted: BTreeSet<String>,
     /// The paths that are not exact.
     prefixes: BTreeSet<String>,
+    /// Those without access restrictions and without their trailing slash, each with its Service.
+    open_prefixes: BTreeSet<(String, ObjectKey)>,
 }
 
 pub(super) struct IngressHosts {
@@ -230,6 +232,7 @@ impl IngressHost {
             passthrough: None,
             restricted: BTreeSet::new(),
             prefixes: BTreeSet::new(),
+            open_prefixes: BTreeSet::new(),
         }
     }
 
@@ -237,9 +240,14 @@ impl IngressHost {
         let annotations = &ingress.annotations;
         self.has_regex |= paths.iter().any(|path| annotations.makes_regex(path.text()));
         let prefixes = paths.iter().filter(|path| path.path_type != PathType::Exact);
-        self.prefixes.extend(prefixes.map(|path| path.text().to_owned()));
+        self.prefixes.extend(prefixes.clone().map(|path| path.text().to_owned()));
         if annotations.is_restricted() {
             self.restricted.extend(paths.iter().map(|path| literal_prefix(path.text()).to_ascii_lowercase()));
+        } else {
+            self.open_prefixes.extend(prefixes.filter_map(|path| {
+                let service = path.backend.service_key(&ingress.object.key.namespace)?;
+                Some((path.text().trim_end_matches('/').to_owned(), service))
+            }));
         }
         // The oldest settings apply. Only the namespace that owns the host decides who may connect.
         if self.client_auth.is_none() && ingress.object.key.namespace == self.owner.key.namespace {
@@ -329,6 +337,17 @@ impl IngressHost {
     pub fn has_path_below(&self, prefix: &str) -> bool {
         let mut after = self.prefixes.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         after.next().is_some_and(|path| path.starts_with(prefix))
+    }
+
+    /// Whether the longest plain prefix that matches `path` leads to `service` without access restrictions.
+    pub fn serves_openly(&self, path: &str, service: ObjectKey) -> bool {
+        let parents = path.rmatch_indices('/').map(|(index, _)| &path[..index]);
+        let mut candidates = [path.trim_end_matches('/')].into_iter().chain(parents);
+        let exists =
+            |prefix: &&str| self.prefixes.contains(*prefix) || self.prefixes.contains(&format!("{prefix}/"));
+        candidates
+            .find(exists)
+            .is_some_and(|prefix| self.open_prefixes.contains(&(prefix.to_owned(), service)))
     }
 
     /// The length of the longest expression whose literal prefix encloses `prefix`, or 0.

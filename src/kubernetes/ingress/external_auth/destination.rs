@@ -7,7 +7,7 @@
 use config::web_url::WebUrl;
 use serde_json::json;
 
-use super::local_url::{claimants, reaches_catch_all, resembles_site, serving_path};
+use super::local_url::{catch_all_service, claimants, has_auth_name, reaches_catch_all, serving_path};
 use crate::backend::{BackendError, PortRef, Transport};
 use crate::builder::Builder;
 use crate::external_host::{is_remote_name, origin};
@@ -50,6 +50,11 @@ pub(in crate::ingress) enum AuthUrlError {
     )]
     CatchAll(String),
     #[error(
+        "`auth-url` leads to the pages of the protected Service {0}, and any page would count as an \
+         approval. Name the endpoint that authenticates as http://SERVICE.NAMESPACE.svc/PATH."
+    )]
+    ProtectedService(String),
+    #[error(
         "The namespaces {namespaces} share {host}, so the wrong one could answer `auth-url` and approve \
          requests. Write http://SERVICE.NAMESPACE.svc/PATH, or let the platform team list the host in \
          `teams.NAMESPACE.hosts` for each trusted namespace."
@@ -78,6 +83,16 @@ pub(super) fn find(
         if builder.grants.check(from, Kind::Service, &service.namespace, &service.name).is_err() {
             return Err(AuthUrlError::NoReferenceGrant { service, from: from.namespace.clone() });
         }
+        // An application may have an endpoint that authenticates, but its home page is not one.
+        if url.path == "/"
+            && service.namespace == from.namespace
+            && all
+                .get(from)
+                .is_some_and(|it| forwards_to(it, &service.name, &PortRef::Number(url.port), builder))
+        {
+            return Err(AuthUrlError::ProtectedService(service.name));
+        }
+
         // As in ingress-nginx, the certificate is not verified, unless the Service has a BackendTLSPolicy.
         let tls = url.is_secure.then(|| json!({"verify": false, "server_name": url.host}));
         let backend = builder.backend(
@@ -92,6 +107,7 @@ pub(super) fn find(
     if reaches_catch_all(url, from, all) {
         return Err(AuthUrlError::CatchAll(url.host.clone()));
     }
+    check_other_site(url, from, all, builder)?;
 
     // The pods may be unable to reach their own load balancer, so the namespace's own paths are called
     // directly. Another namespace's are not: it could claim the name of an external service, and approve
@@ -101,17 +117,6 @@ pub(super) fn find(
     {
         if ingress.annotations.protections.external_auth.is_some() {
             return Err(AuthUrlError::Loop);
-        }
-        if !ingress.annotations.is_restricted()
-            && let Some(protected) = all.get(from)
-            && resembles_site(url, path, protected)
-        {
-            let message = format!(
-                "`auth-url` is answered by {}, which serves all of {}, so any public page there would count \
-                 as an approval. Name the authentication service as http://SERVICE.NAMESPACE.svc/PATH.",
-                ingress.object.key, url.host
-            );
-            builder.warn(&protected.object, "SuspiciousAuthUrl", message);
         }
         if only_forwards(ingress, path) {
             let backend = backends::resolve(ingress, &path.backend, &ingress.object, url.is_secure, builder)
@@ -141,6 +146,52 @@ pub(super) fn find(
     })
 }
 
+/// Checks a URL that reaches a whole site of the namespace. That is right for oauth2-proxy on a host of its
+/// own, and certainly wrong for the protected Service.
+fn check_other_site(
+    url: &WebUrl,
+    from: &ObjectKey,
+    all: &AdmittedIngresses,
+    builder: &mut Builder<'_>,
+) -> Result<(), AuthUrlError> {
+    let (Some(protected), Some((site, service))) = (all.get(from), catch_all_service(url, all)) else {
+        return Ok(());
+    };
+    let annotations = &site.annotations;
+    let is_checked_first = decides_itself(site)
+        || annotations.protections.external_auth.is_some()
+        || annotations.responds_itself();
+    if site.object.key.namespace != from.namespace || is_checked_first {
+        return Ok(());
+    }
+
+    if forwards_to(protected, &service.name, &service.port(), builder) {
+        return Err(AuthUrlError::ProtectedService(service.name.clone()));
+    }
+    if !has_auth_name(url, service) {
+        let message = format!(
+            "`auth-url` is answered by {}, which serves all of {}, so any public page there would count as \
+             an approval. Name the authentication service as http://SERVICE.NAMESPACE.svc/PATH.",
+            site.object.key, url.host
+        );
+        builder.warn(&protected.object, "SuspiciousAuthUrl", message);
+    }
+    Ok(())
+}
+
+/// Whether the Ingress has this port of a Service in its namespace as a backend, by name or by number.
+fn forwards_to(ingress: &Ingress, service: &str, port: &PortRef, builder: &Builder<'_>) -> bool {
+    let namespace = &ingress.object.key.namespace;
+    let resolve = |port: &PortRef| Some(builder.backend(namespace, service, port, Transport::Tcp).ok()?.port);
+    let Some(wanted) = resolve(port) else { return false };
+
+    let backends =
+        ingress.paths.values().flatten().map(|it| &it.backend).chain(&ingress.spec.default_backend);
+    backends
+        .filter_map(|backend| backend.service.as_ref())
+        .any(|own| own.name == service && resolve(&own.port()).as_ref() == Some(&wanted))
+}
+
 /// `login.sso` is a Service only within the namespace `sso`, because `example.com` has the same form.
 fn service_named(host: &str, from: &ObjectKey, builder: &Builder<'_>) -> Option<ObjectKey> {
     let labels: Vec<&str> = host.split('.').collect();
@@ -163,14 +214,18 @@ fn service_named(host: &str, from: &ObjectKey, builder: &Builder<'_>) -> Option<
 /// Whether the Service's response to the unchanged request is the decision.
 fn only_forwards(ingress: &Ingress, path: &IngressPath) -> bool {
     let annotations = &ingress.annotations;
-    let decides_itself = annotations.protections.basic_auth.is_some()
-        || annotations.policy.is_some()
-        || annotations.is_closed();
     let changes_request = annotations.rewrite_target(path.text()).is_some()
         || annotations.responds_itself()
         || annotations.snippet.changes_request()
         || annotations.upstream_host.is_some();
-    !decides_itself && !changes_request && !has_operators(path.text())
+    !decides_itself(ingress) && !changes_request && !has_operators(path.text())
+}
+
+/// Whether the Ingress may deny a request before its Service gets it. IP lists do not count, because the
+/// gateway itself would be the client.
+fn decides_itself(ingress: &Ingress) -> bool {
+    let annotations = &ingress.annotations;
+    annotations.protections.basic_auth.is_some() || annotations.policy.is_some() || annotations.is_closed()
 }
 
 fn may_call(url: &WebUrl, namespace: &str, builder: &Builder<'_>) -> bool {

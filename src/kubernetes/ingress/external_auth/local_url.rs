@@ -8,7 +8,7 @@ use config::web_url::WebUrl;
 use crate::hosts::wildcard_of;
 use crate::ingress::regex_path::{has_operators, literal_prefix};
 use crate::ingress::snippet::Location;
-use crate::ingress::spec::{IngressPath, PathType};
+use crate::ingress::spec::{IngressPath, IngressService, PathType};
 use crate::ingress::{AdmittedIngresses, Ingress};
 use crate::object::ObjectKey;
 
@@ -51,24 +51,31 @@ fn is_catch_all(path: &IngressPath) -> bool {
     path.path_type != PathType::Exact && (text == "/" || (has_operators(text) && literal_prefix(text) == "/"))
 }
 
-/// Whether `path`, which serves `url`, seems to be a whole site and not an authentication service. Names are
-/// only a hint.
-pub(super) fn resembles_site(url: &WebUrl, path: &IngressPath, protected: &Ingress) -> bool {
-    let Some(service) = &path.backend.service else { return false };
-    if !is_catch_all(path) {
-        return false;
+/// The Service that gets `url` only because it serves the whole host, by a path such as `/` or as a default
+/// backend.
+pub(super) fn catch_all_service<'a>(
+    url: &WebUrl,
+    all: &'a AdmittedIngresses,
+) -> Option<(&'a Ingress, &'a IngressService)> {
+    if !matches!(url.port, 80 | 443) {
+        return None;
     }
 
-    let backends =
-        protected.paths.values().flatten().map(|it| &it.backend).chain(&protected.spec.default_backend);
-    let is_protected = backends
-        .filter_map(|it| it.service.as_ref())
-        .any(|it| it.name == service.name && it.port() == service.port());
+    match serving_path(url, all) {
+        Some((ingress, path)) if is_catch_all(path) => Some((ingress, path.backend.service.as_ref()?)),
+        Some(_) => None,
+        None => {
+            let mut of_host = all.values().filter(|ingress| ingress.paths.contains_key(&url.host));
+            of_host.find_map(|it| Some((it, it.spec.default_backend.as_ref()?.service.as_ref()?)))
+        }
+    }
+}
 
+/// Whether the host or the Service is named like an authentication service. This is only a hint.
+pub(super) fn has_auth_name(url: &WebUrl, service: &IngressService) -> bool {
     let label = url.host.split('.').next().unwrap_or_default();
-    let has_auth_name = matches!(label, "id" | "idp")
-        || AUTH_NAMES.iter().any(|&name| label.contains(name) || service.name.contains(name));
-    is_protected || !has_auth_name
+    matches!(label, "id" | "idp")
+        || AUTH_NAMES.iter().any(|&name| label.contains(name) || service.name.contains(name))
 }
 
 /// The namespaces that could answer `url`, and that of the protected Ingress if it uses the host.

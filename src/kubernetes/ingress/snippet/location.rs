@@ -100,7 +100,7 @@ impl Location {
 
     /// Whether it responds with an error, and so is meant to hide its paths.
     pub fn is_blocking(&self) -> bool {
-        matches!(self.response, DirectResponse::Fixed { status: 400.., .. })
+        self.response.is_denial()
     }
 
     /// Whether an authentication request would take its response for an approval.

@@ -263,12 +263,9 @@ fn on_a_merged_host_no_other_namespace_can_take_over_auth_url() {
 
 #[test]
 fn a_public_site_on_another_host_that_answers_auth_url_causes_a_warning() {
-    for (host, path, service, warns) in [
-        ("auth.test", "/", "web", true),
-        ("www.test", "/", "api", true),
-        ("www.test", "/api", "api", false),
-        ("auth.test", "/", "api", false),
-    ] {
+    for (host, path, service, warns) in
+        [("www.test", "/", "api", true), ("www.test", "/api", "api", false), ("auth.test", "/", "api", false)]
+    {
         let served = serve(&[
             site().annotate("auth-url", &format!("https://{host}/api/verify")),
             ingress("shop").prefix(&format!("{host}{path}"), service),
@@ -278,6 +275,70 @@ fn a_public_site_on_another_host_that_answers_auth_url_causes_a_warning() {
         let has_warning = served.0.events.iter().any(|it| it.reason == "SuspiciousAuthUrl");
         assert_eq!(has_warning, warns, "{host}{path} {service}");
     }
+}
+
+#[test]
+fn the_pages_of_the_protected_service_approve_no_request() {
+    let other = || ingress("shop").prefix("auth.test/", "web");
+    let by_number = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let by_default = ingress("shop").prefix("auth.test/docs", "api").spec("defaultBackend", by_number);
+    for (url, other, expected) in [
+        ("https://auth.test/verify", other(), "500"),
+        ("https://auth.test/verify", other().annotate("whitelist-source-range", "10.0.0.0/8"), "500"),
+        ("https://auth.test/verify", by_default, "500"),
+        ("http://web.shop.svc", other(), "500"),
+        ("http://web.shop.svc/verify", other(), "shop.web"),
+        ("https://auth.test/verify", ingress("shop").prefix("auth.test/verify", "web"), "shop.web"),
+    ] {
+        let served = serve(&[site().annotate("auth-url", url), other]);
+
+        served.assert_routes(&[("a.test/", expected)]);
+        served.assert_events((expected == "500").then_some("i0 error InvalidAnnotation").as_slice());
+    }
+}
+
+#[test]
+fn auth_url_gets_a_get_unless_it_names_oauth2_proxy_or_a_method() {
+    for (path, method, expected) in [
+        ("/verify", "", Some("GET")),
+        ("/oauth2/auth?allowed_groups=a", "", None),
+        ("/oauth2/auth", "POST", Some("POST")),
+    ] {
+        let url = format!("http://api.shop.svc{path}");
+        let served = serve(&[site().annotate("auth-url", &url).annotate("auth-method", method)]);
+
+        let service = served.root().forward_auth.as_ref().expect("forward auth");
+        assert_eq!((!service.sends_client_method()).then(|| service.effective_method()), expected, "{path}");
+    }
+}
+
+#[test]
+fn a_protected_pattern_without_use_regex_is_not_left_to_a_public_path_of_its_service() {
+    let listed = |it: TestIngress| it.annotate("whitelist-source-range", "10.0.0.0/8");
+    let admin = |path: &str| listed(ingress("shop").prefix(&format!("a.test{path}"), "web"));
+    for path in ["/admin/*", "/admin/**", "/admin/.*", "/admin(/|$)(.*)", "/admin/:id", "/admin/{id}", "/*/7"]
+    {
+        let served = serve(&[site(), admin(path)]);
+        served.assert_routes(&[("a.test/admin/7", "500"), ("a.test/shop", "shop.web")]);
+        served.assert_events(&["i1 error LiteralPath"]);
+    }
+
+    // The path is a name, the requests reach another Service, or a plain path protects them.
+    for all in [
+        [site(), admin("/odata/$metadata")],
+        [ingress("shop").prefix("a.test/", "api"), admin("/admin/*")],
+        [site(), admin("/admin/*").prefix("a.test/admin", "web")],
+    ] {
+        serve(&all).assert_events(&["i1 warning LiteralPath"]);
+    }
+}
+
+#[test]
+fn a_later_server_snippet_that_denies_all_requests_closes_its_paths() {
+    let older = site().annotate("server-snippet", "add_header X-A b;");
+    let later = ingress("shop").prefix("a.test/admin", "admin").annotate("server-snippet", "return 403;");
+
+    serve(&[older, later]).assert_routes(&[("a.test/admin", "500"), ("a.test/", "shop.web")]);
 }
 
 #[test]

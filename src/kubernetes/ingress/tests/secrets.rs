@@ -27,7 +27,41 @@ fn a_tls_backend_is_not_verified_by_default_and_a_solver_stays_plain() {
         assert_eq!(web.protocol, protocol);
         assert!(web.tls.as_ref().is_some_and(|tls| !tls.verify));
     }
-    serve(&[https().annotate("proxy-ssl-verify", "on")]).assert_events(&["i0 warning IgnoredAnnotation"]);
+}
+
+#[test]
+fn a_requested_verification_that_cannot_happen_closes_the_paths() {
+    let secret = tls_secret("shop", "tls", "a.test");
+    let verified = |value| https().annotate("proxy-ssl-verify", value);
+    let with_ca = |value| verified(value).annotate("proxy-ssl-secret", "shop/tls");
+    for (ingress, expected) in [
+        (verified("on"), "500"),
+        (with_ca("true"), "500"),
+        (with_ca("on").annotate("backend-protocol", "HTTP"), "500"),
+        (https().annotate("secure-verify-ca-secret", "tls"), "500"),
+        (verified("off"), "shop.web"),
+        (verified("false"), "shop.web"),
+        (with_ca("on").annotate("backend-protocol", "AUTO_HTTP"), "shop.web"),
+    ] {
+        let served = serve_with("", &secret, &[ingress]);
+
+        served.assert_routes(&[("a.test/", expected), ("https://a.test/", expected)]);
+        let has_advice =
+            served.0.events.iter().any(|it| it.is_error && it.message.contains("proxy-ssl-secret"));
+        assert_eq!(has_advice, expected == "500", "{:?}", served.0.events);
+    }
+}
+
+#[test]
+fn a_backend_tls_policy_provides_the_requested_verification() {
+    let policy = "\n---\n{apiVersion: gateway.networking.k8s.io/v1, kind: BackendTLSPolicy, \
+                  metadata: {namespace: shop, name: p}, spec: {targetRefs: [{group: '', kind: Service, \
+                  name: web}], validation: {hostname: web.test, wellKnownCACertificates: System}}}\n";
+
+    let served = serve_with("", policy, &[https().annotate("proxy-ssl-verify", "on")]);
+
+    served.assert_events(&[]);
+    assert!(served.0.configuration.upstreams[0].tls.as_ref().is_some_and(|tls| tls.verify));
 }
 
 #[test]

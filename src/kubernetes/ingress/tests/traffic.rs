@@ -70,6 +70,34 @@ fn a_foreign_or_invalid_canary_gets_no_requests() {
 }
 
 #[test]
+fn a_canary_gets_requests_only_if_its_main_ingress_has_its_protections() {
+    for (name, value) in [
+        ("whitelist-source-range", "10.0.0.0/8"),
+        ("denylist-source-range", "10.0.0.0/8"),
+        ("auth-url", "http://admin.shop.svc/verify"),
+        ("limit-rps", "5"),
+        ("configuration-snippet", "location /metrics { deny all; }"),
+        ("server-snippet", "location /metrics { deny all; }"),
+    ] {
+        let canary = canary("shop", "api").annotate(name, value);
+
+        let alone = serve(&[site(), canary.clone()]);
+        alone.assert_events(&["i1 error InvalidAnnotation"]);
+        assert_eq!(services(alone.route("a.test/").expect("a route")), "web", "{name}");
+
+        let both = serve(&[site().annotate(name, value).annotate("limit-rps", "5"), canary]);
+        both.assert_events(&[]);
+        assert_eq!(services(both.route("a.test/").expect("a route")), "api=30 web=70", "{name}");
+    }
+
+    for name in ["enable-modsecurity", "quorumgate.dev/policy", "auth-tls-secret", "proxy-ssl-verify"] {
+        let served = serve(&[site(), canary("shop", "api").annotate(name, "on")]);
+        assert!(served.0.events.iter().any(|it| it.is_error && it.message.contains("gets no requests")));
+        assert_eq!(services(served.route("a.test/").expect("a route")), "web", "{name}");
+    }
+}
+
+#[test]
 fn a_canary_without_ready_pods_uses_those_of_the_main_service() {
     let slice = |service: &str, address: &str, is_ready: bool| {
         let slice = json!({
