@@ -241,6 +241,27 @@ mod tests {
     }
 
     #[test]
+    fn unsafe_files_are_unusable_until_a_comment_in_any_file_accepts_the_finding() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+        let yaml = "
+upstreams: {app: {endpoints: 'http://app.test'}}
+routes:
+  - {name: admin, match: {path: /admin}, upstream: app, access: {api_keys: true}}
+  - {name: v1, match: {path: /v1}, upstream: app, access: public, strip_prefix: true}
+";
+        write("gateway.yaml", yaml);
+
+        let error = read(folder.path()).expect_err("an unsafe route").to_string();
+        assert!(error.contains("# suppress-warning: ID"), "{error}");
+
+        let id = &error.split_once("[ID ").expect(&error).1[..16];
+        write("accepted.yaml", &format!("# suppress-warning: {id}"));
+        let base = read(folder.path()).expect("accepted").expect("a base");
+        assert_eq!(base.document, config::gateway::parse(yaml).expect("valid").value);
+    }
+
+    #[test]
     fn a_new_cluster_gets_no_route_before_its_files() {
         let empty = GatewayConfiguration::default();
         for files in [Files::Unread, Files::Invalid, files("a", false)] {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cert_manager;
 pub(crate) use crate::kind::Kind;
-use crate::policy::resembles_annotation;
+use crate::policy::{SUPPRESSION_ANNOTATION, resembles_annotation};
 use crate::spec::{Malformed, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,6 +78,7 @@ impl Object {
         metadata.annotations.retain(|name, _| match kind {
             Kind::Service | Kind::Ingress | Kind::IngressClass => !name.starts_with("kubectl.kubernetes.io/"),
             Kind::Gateway => resembles_annotation(name) || cert_manager::names_issuer(name),
+            Kind::RoutePolicy => name == SUPPRESSION_ANNOTATION,
             _ => Kind::ROUTES.contains(&kind) && resembles_annotation(name),
         });
         let status = object.get_mut("status").map(Value::take).unwrap_or_default();

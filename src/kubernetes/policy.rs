@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::access::{Access, ForwardAuth};
+use config::diagnostic::{Checked, Diagnostic};
 use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions, Rules};
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
@@ -11,7 +12,9 @@ use config::ip_restriction::IpRestriction;
 use config::quota::KeyPart;
 use config::reader::nearest;
 use config::route::{Charge, Route};
+use config::suppression::Suppressions;
 use config::team::Team;
+use router::lint::Lints;
 use router::policy::expressions::{InvalidExpression, Programs};
 use serde_json::{Map, Value};
 
@@ -25,6 +28,8 @@ use crate::validation::{self, InvalidRoute, RouteValidator};
 
 /// Names the policy of an Ingress, or the default for the rules of a route.
 pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
+/// Lists the IDs of the unsafe settings that a policy accepts, because the API server drops comments.
+pub(crate) const SUPPRESSION_ANNOTATION: &str = "quorumgate.dev/suppress-warning";
 /// The keys that `spec` may have. The last is a key of an upstream, and the others are those of a route.
 pub(crate) const KEYS: [&str; 14] = [
     "access",
@@ -64,6 +69,8 @@ pub(crate) enum PolicyError {
     ConnectionsMax,
     #[error(transparent)]
     Invalid(#[from] InvalidRoute),
+    #[error("{0} To accept this, list the ID in the policy's annotation `{SUPPRESSION_ANNOTATION}`.")]
+    Unsafe(InvalidRoute),
     #[error(transparent)]
     Expression(#[from] InvalidExpression),
     #[error(
@@ -95,6 +102,7 @@ impl PolicyError {
         match self {
             Self::NotFound => "PolicyNotFound",
             Self::NotGranted { .. } => "RefNotPermitted",
+            Self::Unsafe(_) => "UnsafePolicy",
             _ => "InvalidPolicy",
         }
     }
@@ -143,7 +151,8 @@ impl Policy {
         }
     }
 
-    fn parse(spec: &Value, validator: &RouteValidator) -> Result<Self, PolicyError> {
+    /// `suppressed` is the value of [`SUPPRESSION_ANNOTATION`].
+    fn parse(spec: &Value, suppressed: &str, validator: &RouteValidator) -> Result<Self, PolicyError> {
         let keys = spec.as_object().ok_or(PolicyError::NoAccess)?;
         if let Some(unknown) = keys.keys().find(|key| !KEYS.contains(&key.as_str())) {
             return Err(PolicyError::UnknownKey(unknown.clone()));
@@ -169,13 +178,22 @@ impl Policy {
             inherit(&mut keys, "require", &defaults.require, config::export::rule_value);
             inherit(&mut keys, "values", &defaults.values, |source| source.as_str().into());
         }
-        let route = validation::parse_keys(&context, &keys)?;
-        let programs = Programs::compile(route.expressions());
-        for (key, source) in route.expressions() {
+        // Each route gets an `accept` that suits its auth service, so the profile's list must not be linted.
+        keys.entry("accept").or_insert_with(|| Value::Array(Vec::new()));
+        let Checked { value: mut document, warnings } = validation::parse_keys(&context, &keys)?;
+        let programs = Programs::compile(document.routes[0].expressions());
+        for (key, source) in document.routes[0].expressions() {
             programs.get(key, source)?;
         }
 
-        let Route { access, charges: own, ip_restriction, forward_auth, require, values, .. } = route;
+        let suppressions = Suppressions::read(&as_comments(suppressed), &document.routes);
+        let lints = Lints::of(&document, &programs, warnings, &suppressions);
+        if let Some(finding) = lints.unsafe_settings.into_iter().find(|finding| is_own(finding, spec)) {
+            return Err(PolicyError::Unsafe(InvalidRoute::new(finding)));
+        }
+
+        let Route { access, charges: own, ip_restriction, forward_auth, require, values, .. } =
+            document.routes.remove(0);
         if forward_auth.is_some()
             && access.credentials().is_some_and(|access| !access.identity_headers.is_empty())
         {
@@ -231,6 +249,10 @@ impl Policy {
         keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
 
+    pub(crate) fn has_auth_service(&self) -> bool {
+        self.forward_auth.is_some() || self.access.issuer_service(&self.context.issuers).is_some()
+    }
+
     pub(crate) fn has_identity_headers(&self) -> bool {
         self.access.credentials().is_some_and(|access| !access.identity_headers.is_empty())
     }
@@ -262,6 +284,22 @@ fn inherit<T>(
         if let Value::Object(own) = keys.entry(section).or_insert_with(|| Value::Object(Map::new())) {
             own.entry(name.as_str()).or_insert_with(|| written(default));
         }
+    }
+}
+
+fn as_comments(ids: &str) -> String {
+    let ids = ids.split([',', ' ', '\n']).filter(|id| !id.is_empty());
+    ids.flat_map(|id| ["# suppress-warning: ", id, "\n"]).collect()
+}
+
+/// Whether the finding is about the policy itself. An issuer's settings and an inherited rule belong to the
+/// base configuration, which a namespace cannot correct, and whose operator may have accepted the finding.
+fn is_own(finding: &Diagnostic, spec: &Value) -> bool {
+    match finding.path.split('.').collect::<Vec<_>>()[..] {
+        ["routes[0]", section @ ("require" | "values"), name, ..] => spec[section].get(name).is_some(),
+        // A route that admits every account of a public issuer is reported at that issuer's URL.
+        ["routes[0]", ..] | ["issuers", .., "issuer"] => true,
+        _ => false,
     }
 }
 
@@ -342,12 +380,12 @@ impl Builder<'_> {
     ) -> Result<Arc<Policy>, PolicyError> {
         let spec = &self.with_current_quota_names(object);
         let text = spec.to_string();
-        let bytes = text.len() + count_expressions(spec) * EXPRESSION_VALIDATION_BYTES;
+        let suppressed = object.metadata.annotations.get(SUPPRESSION_ANNOTATION).map_or("", String::as_str);
+        let bytes = text.len() + suppressed.len() + count_expressions(spec) * EXPRESSION_VALIDATION_BYTES;
         self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::ValidationBytes, bytes)])?;
-        let policy = self
-            .memos
-            .policies
-            .get(names::digest(&[&text]), || Policy::parse(spec, self.validator).map(Arc::new))?;
+        let policy = self.memos.policies.get(names::digest(&[&text, suppressed]), || {
+            Policy::parse(spec, suppressed, self.validator).map(Arc::new)
+        })?;
         self.check_grants(&object.key.namespace, &policy)?;
         let added: BTreeSet<String> =
             policy.identity_names().filter(|name| !identity_names.contains(name)).collect();
@@ -445,5 +483,27 @@ impl Builder<'_> {
     pub(crate) fn team(&self, name: &str) -> Option<&Team> {
         let teams = &self.base.teams;
         teams.binary_search_by(|team| team.name.as_str().cmp(name)).ok().map(|index| &teams[index])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_finding_about_the_base_configuration_is_not_the_policys_own() {
+        let spec = json!({"access": "public", "require": {"own": "true"}});
+        for (path, expected) in [
+            ("routes[0]", true),
+            ("routes[0].forward_auth.path", true),
+            ("routes[0].require.own", true),
+            ("routes[0].require.inherited", false),
+            ("routes[0].values.inherited", false),
+            ("issuers.main.service.path", false),
+        ] {
+            assert_eq!(is_own(&Diagnostic::unsafe_at(path, "", ""), &spec), expected, "{path}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use auth::secrets::SecretError;
 use config::action::{Action, BranchTarget};
-use config::diagnostic::{Diagnostic, Severity};
+use config::diagnostic::{Checked, Diagnostic, Severity};
 use config::gateway::{self, GatewayConfiguration};
 use config::ids::{EndpointSetName, PlanName, QuotaName, UpstreamName};
 use config::quota::{LimitValue, Plan, Quota};
@@ -35,16 +35,20 @@ pub(crate) struct InvalidRoute(String);
 
 impl InvalidRoute {
     fn check(diagnostics: Vec<Diagnostic>) -> Result<(), Self> {
-        let Some(mut first) = diagnostics.into_iter().find(|it| it.severity == Severity::Error) else {
-            return Ok(());
-        };
-        first.path = first
+        match diagnostics.into_iter().find(|it| it.severity == Severity::Error) {
+            Some(first) => Err(Self::new(first)),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn new(mut diagnostic: Diagnostic) -> Self {
+        diagnostic.path = diagnostic
             .path
             .trim_start_matches("tcp_")
             .trim_start_matches("routes[0]")
             .trim_start_matches('.')
             .to_owned();
-        Err(Self(first.summary()))
+        Self(diagnostic.summary())
     }
 }
 
@@ -202,7 +206,7 @@ impl RouteValidator {
         source: &str,
         policy: Option<&Policy>,
     ) -> Result<RouteTemplate, InvalidRoute> {
-        let mut parsed = parse(&self.defaults, source)?;
+        let mut parsed = parse(&self.defaults, source)?.value;
         let mut route = parsed.routes.remove(0);
         match policy {
             Some(policy) => policy.apply(&mut route),
@@ -253,7 +257,7 @@ impl RouteValidator {
         let listeners = json!({PLACEHOLDER: {"port": 1, "protocol": "tcp"}});
         let source = json!({"listeners": listeners, "upstreams": upstreams, "tcp_routes": [route]});
 
-        let mut parsed = parse(&config::export::to_yaml(context), &source.to_string())?;
+        let mut parsed = parse(&config::export::to_yaml(context), &source.to_string())?.value;
         let mut route = parsed.tcp_routes.remove(0);
         parsed.upstreams.retain(|upstream| upstream.name.as_str().starts_with(PLACEHOLDER));
 
@@ -268,21 +272,21 @@ impl RouteValidator {
     }
 }
 
-/// Parses a forwarding route that has these keys, and whose references are defined in `context`.
+/// Parses `context` with one forwarding route, which has these keys.
 pub(crate) fn parse_keys(
     context: &GatewayConfiguration,
     keys: &Map<String, Value>,
-) -> Result<Route, InvalidRoute> {
+) -> Result<Checked<GatewayConfiguration>, InvalidRoute> {
     let mut route = json!(keys);
     route["match"] = json!({"path": "/"});
     route["upstream"] = PLACEHOLDER.into();
     let source = source(route, &json!({PLACEHOLDER: {"endpoint_set": PLACEHOLDER}}), &json!({}));
-    Ok(parse(&config::export::to_yaml(context), &source)?.routes.remove(0))
+    parse(&config::export::to_yaml(context), &source)
 }
 
-fn parse(context: &str, source: &str) -> Result<GatewayConfiguration, InvalidRoute> {
+fn parse(context: &str, source: &str) -> Result<Checked<GatewayConfiguration>, InvalidRoute> {
     match gateway::parse(&format!("{context}---\n{source}\n")) {
-        Ok(checked) => Ok(checked.value),
+        Ok(checked) => Ok(checked),
         Err(diagnostics) => {
             InvalidRoute::check(diagnostics).and(Err(InvalidRoute("The route is invalid.".to_owned())))
         }

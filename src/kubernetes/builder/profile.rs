@@ -14,6 +14,10 @@ use crate::policy::Policy;
 use crate::rule::{Handling, RuleError};
 use crate::validation::RouteTemplate;
 
+/// With these, `//admin` or `/admin%2Fusers` would avoid a rule of an auth service for `/admin`.
+const AMBIGUOUS_PATHS: [Accept; 4] =
+    [Accept::EncodedSlashes, Accept::EmptySegments, Accept::EncodedBackslashes, Accept::EncodedControls];
+
 impl Builder<'_> {
     /// The route and its upstreams, in the syntax of the configuration.
     pub(super) fn with_profile(&self, handling: &Handling, policy: Option<&Policy>) -> (Value, Value) {
@@ -52,9 +56,16 @@ impl Builder<'_> {
         }
         if has_older_nodes {
             replace_transparent(&mut route, &mut upstreams, forwards, handling.drops_underscores);
-        } else if handling.drops_underscores {
+            return (route, upstreams);
+        }
+
+        let mut excluded = Vec::from_iter(handling.drops_underscores.then_some(Accept::Underscores));
+        if policy.is_some_and(Policy::has_auth_service) {
+            excluded.extend(AMBIGUOUS_PATHS);
+        }
+        if !excluded.is_empty() {
             let defaults = self.base.route_defaults.as_ref().map(|it| it.accept.as_slice());
-            drop_underscores(&mut route, defaults.unwrap_or_default());
+            narrow_accept(&mut route, defaults.unwrap_or_default(), &excluded);
         }
         (route, upstreams)
     }
@@ -77,9 +88,8 @@ impl Builder<'_> {
     }
 }
 
-/// Spells out the profile's `accept` without `underscores`, unless the route or its defaults replace that
-/// list.
-fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
+/// Spells out the profile's `accept` without `excluded`, unless the route or its defaults replace that list.
+fn narrow_accept(route: &mut Value, defaults: &[Accept], excluded: &[Accept]) {
     let mut listed: Vec<Value> = match route.get("accept") {
         None => defaults.iter().map(|it| Value::from(it.as_str())).collect(),
         Some(Value::Array(words)) if words.is_empty() => return,
@@ -94,7 +104,7 @@ fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
         return;
     }
 
-    let others = in_profile.filter(|(_, accept)| *accept != Accept::Underscores);
+    let others = in_profile.filter(|(_, accept)| !excluded.contains(accept));
     listed.extend(others.map(|(word, _)| Value::from(word)));
     route["accept"] = Value::Array(listed);
 }

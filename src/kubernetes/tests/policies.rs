@@ -63,7 +63,7 @@ fn a_forbidden_or_invalid_policy_gives_500() {
         ("shop", "access: public, quotas: [shop-eu-x]", "RefNotPermitted"),
         ("shop", "access: {issuers: [main]}, quotas: [shop-monthly]", "RefNotPermitted"),
         ("blog", "access: public, quotas: [blog-own]", "RefNotPermitted"),
-        ("blog", "access: public, forward_auth: {upstream: sso, path: /}", "RefNotPermitted"),
+        ("blog", "access: public, forward_auth: {upstream: sso, path: /check}", "RefNotPermitted"),
         ("shop", "access: {issuers: [main], scopes: null}", "InvalidPolicy"),
         ("shop", "quotas: [shop-own]", "InvalidPolicy"),
         ("shop", "access: public, quota: [shop-own]", "InvalidPolicy"),
@@ -77,6 +77,39 @@ fn a_forbidden_or_invalid_policy_gives_500() {
         assert_eq!(outcome(&translation, "h/"), format!("{namespace}.r.0"));
         assert_eq!(condition(status(&translation, "p"), "Accepted"), format!("False {reason}"), "{policy}");
         assert_eq!(route_condition(&translation, "r", "ResolvedRefs"), format!("False {reason}"));
+    }
+}
+
+#[test]
+fn an_unsafe_policy_gives_500_until_an_annotation_accepts_the_finding() {
+    // The service would verify one token, and the upstream would get another.
+    let spec = "access: public, values: {token: request.host}, forward_auth: {upstream: sso, path: /verify, \
+                headers: {authorization: {template: 'Bearer {token}'}}}";
+    let translation = protect("shop", spec);
+    assert_eq!(["h/admin", "h/"].map(|url| outcome(&translation, url)), ["500", "shop.r.0"]);
+    assert_eq!(condition(status(&translation, "p"), "Accepted"), "False UnsafePolicy");
+    let message = status(&translation, "p")["conditions"][0]["message"].as_str().expect("a message");
+    assert!(message.contains("help: "), "{message}");
+
+    let id = &message.split_once("[ID ").expect(message).1[..16];
+    for (listed, expected) in [("0123456789abcdef", "500"), (id, "shop.r.0")] {
+        let mut cluster = TestCluster::new(BASE);
+        let name = format!("shop/p, annotations: {{quorumgate.dev/suppress-warning: 'a, {listed}'}}");
+        cluster.put(Kind::RoutePolicy, &name, spec);
+        cluster.route("shop/r", "", &rule("/", &with_policy("p")));
+        assert_eq!(outcome(&cluster.translate(), "h/"), expected);
+    }
+}
+
+#[test]
+fn a_policy_must_restrict_the_accounts_of_a_public_issuer() {
+    let base = "{routes: [], teams: {shop: {issuers: [google]}}, \
+                issuers: {google: {issuer: 'https://accounts.google.com', audiences: [a]}}}";
+    for (claims, expected) in [("", "500"), ("claims: {hd: example.com}", "shop.r.0")] {
+        let mut cluster = TestCluster::new(base);
+        cluster.put(Kind::RoutePolicy, "shop/p", &format!("access: {{issuers: [google], {claims}}}"));
+        cluster.route("shop/r", "", &rule("/", &with_policy("p")));
+        assert_eq!(outcome(&cluster.translate(), "h/"), expected);
     }
 }
 

@@ -34,6 +34,33 @@ fn routes_are_transparent_unless_the_installation_or_a_policy_overrides_that() {
 }
 
 #[test]
+fn a_policy_with_an_auth_service_accepts_ambiguous_paths_only_on_request() {
+    let base = "
+upstreams: {sso: {endpoints: 'http://sso.test'}}
+issuers: {accounts: {service: {upstream: sso, path: /verify}}}
+teams: {shop: {upstreams: [sso], issuers: [accounts]}}
+routes: []
+";
+    let forward_auth = "access: public, forward_auth: {upstream: sso, path: /verify}";
+    for (policy, accepts) in [
+        (forward_auth, false),
+        (&format!("{forward_auth}, profile: transparent"), false),
+        ("access: {issuers: [accounts]}", false),
+        (&format!("{forward_auth}, accept: [encoded-slashes, empty-segments, encoded-dots]"), true),
+    ] {
+        let mut cluster = TestCluster::new(base);
+        cluster.put(Kind::RoutePolicy, "shop/p", policy);
+        cluster.route("shop/r", "", &rule("/", &with_policy("p")));
+        let translation = cluster.translate();
+
+        assert_eq!(translation.events, [], "{policy}");
+        let route = find(&translation, "h/").expect("a route");
+        assert_eq!([Accept::EncodedSlashes, Accept::EmptySegments].map(|it| route.accepts(it)), [accepts; 2]);
+        assert!(route.accepts(Accept::EncodedDots) && route.allows_upgrades(), "{policy}");
+    }
+}
+
+#[test]
 fn before_the_protocol_switch_only_the_rules_with_newer_settings_wait() {
     let mut cluster = TestCluster::new("");
     cluster.observed.protocol = Some(8);
