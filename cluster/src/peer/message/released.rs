@@ -6,6 +6,7 @@
 //! at the time of the release, and the bytes in hex. Each test checks the lines of one section, in order.
 
 mod protocol_10;
+mod protocol_11;
 mod protocol_8;
 mod protocol_9;
 
