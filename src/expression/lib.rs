@@ -5,6 +5,7 @@
 //! whole body. So `checker` turns its syntax tree into a typed one, and `evaluator` walks that tree and
 //! charges each operation to a `budget` before it runs.
 
+mod analysis;
 mod budget;
 mod checker;
 mod error;
@@ -24,6 +25,7 @@ mod tree;
 mod types;
 mod value;
 
+pub use self::analysis::{CallerKind, PathUse};
 pub use self::budget::INLINE_BODY_BYTES_MAX;
 pub use self::error::{CompileError, EvaluationError};
 pub use self::evaluator::{Evaluator, Scalar, ValueResults};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use config::access::parse_scope;
 use config::reader::nearest;
+use router::policy::expressions::Programs;
 use state::view::View;
 
 use crate::known_tenants::end;
@@ -53,8 +54,7 @@ pub(crate) fn warnings<'s>(view: &View, scopes: impl IntoIterator<Item = &'s Str
     let rules = active.routes.iter().filter_map(|route| route.access.credentials());
     let required = rules.flat_map(|access| access.scopes.iter().chain(&access.any_scope));
     let named: BTreeSet<&str> = required.map(String::as_str).collect();
-    let is_in_expression =
-        |scope: &str| active.expressions().any(|(_, source)| source.as_str().contains(scope));
+    let in_expressions = Programs::compile(active.expressions()).strings();
 
     let warning = |scope: &str| {
         let hint = if scope.contains(',') {
@@ -64,6 +64,7 @@ pub(crate) fn warnings<'s>(view: &View, scopes: impl IntoIterator<Item = &'s Str
         };
         format!("No route names the scope {scope:?}{}", end(hint))
     };
-    let unused = scopes.into_iter().filter(|scope| !named.contains(scope) && !is_in_expression(scope));
+    let unused =
+        scopes.into_iter().filter(|scope| !named.contains(scope) && !in_expressions.contains(*scope));
     unused.take(WARNINGS_MAX).map(warning).collect()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::keys::HashedKey;
 use config::gateway::GatewayConfiguration;
 use config::redaction::REDACTED;
+use router::policy::expressions::Programs;
 
 use super::active_configuration;
 use crate::command::client::AdminArgs;
@@ -16,7 +17,7 @@ const AMBIGUOUS_SEPARATORS: [char; 2] = [';', '|'];
 #[derive(Default)]
 pub(super) struct RouteScopes<'c> {
     required: BTreeSet<&'c str>,
-    expressions: String,
+    in_expressions: BTreeSet<String>,
     /// False without a configuration, and for a provisioner, who cannot read expressions.
     is_complete: bool,
 }
@@ -26,13 +27,13 @@ impl<'c> RouteScopes<'c> {
         let Some(active) = active else { return Self::default() };
         let rules = active.routes.iter().filter_map(|route| route.access.credentials());
         let required = rules.flat_map(|access| access.scopes.iter().chain(&access.any_scope));
-        let expressions = String::from_iter(active.expressions().map(|(_, source)| source.as_str()));
-        let is_complete = !expressions.contains(REDACTED);
-        Self { required: required.map(String::as_str).collect(), expressions, is_complete }
+        let in_expressions = Programs::compile(active.expressions()).strings();
+        let is_complete = active.expressions().all(|(_, source)| source.as_str() != REDACTED);
+        Self { required: required.map(String::as_str).collect(), in_expressions, is_complete }
     }
 
     fn names(&self, scope: &str) -> bool {
-        self.required.contains(scope) || self.expressions.contains(scope)
+        self.required.contains(scope) || self.in_expressions.contains(scope)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use config::quota::KeyPart;
 use config::upstream::{Balance, HashBy};
+use router::policy::expressions::Programs;
 
 use super::Builder;
 use crate::object::{Kind, ObjectKey};
@@ -50,7 +51,7 @@ impl Builder<'_> {
         if self.base.ip_restriction.is_some() {
             return Some("the gateway's top-level `ip_restriction` cannot tell clients apart");
         }
-        if route.expressions().any(|(_, source)| source.as_str().contains("request.address")) {
+        if Programs::compile(route.expressions()).valid().any(|program| program.reads().address) {
             return Some("`request.address` cannot tell clients apart");
         }
 

@@ -1,7 +1,10 @@
-//! What `quorumgate check` reports about expressions: errors with their line and column, and warnings about
-//! valid expressions that cannot do what they are meant to.
+//! What `quorumgate check` reports about expressions: errors with their line and column, unsafe settings, and
+//! warnings about valid expressions that cannot do what they are meant to.
+//!
+//! Lints decide by the checked tree of an expression, never by its text.
 
 mod guards;
+mod spellings;
 mod visitors;
 
 use std::collections::BTreeMap;
@@ -14,7 +17,7 @@ use config::ids::UpstreamName;
 use config::reader::nearest;
 use config::route::Route;
 use config::yaml;
-use expression::{CompileError, Reads};
+use expression::{CallerKind, CompileError, Expression};
 
 use super::{InvalidExpression, Programs, caller_facts};
 use crate::policy::trusted_headers::identity_headers;
@@ -74,7 +77,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
     let mut warnings = Vec::new();
     for (key, source) in document.route_defaults.iter().flat_map(|defaults| defaults.expressions()) {
         let Ok(program) = programs.get(key, source) else { continue };
-        warnings.extend(unknown_plan(document, source, program.reads(), &format!("route_defaults.{key}")));
+        warnings.extend(unknown_plan(document, &program, &format!("route_defaults.{key}")));
     }
 
     for (index, route) in document.routes.iter().enumerate() {
@@ -99,13 +102,14 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             }
 
             if is_own {
-                warnings.extend(unknown_plan(document, source, program.reads(), &path));
+                warnings.extend(unknown_plan(document, &program, &path));
             }
-            warnings.extend(missing_caller(route, key, source, program.reads(), &path));
-            warnings.extend(service_claim_as_list(document, route, source, program.reads(), &path));
-            warnings.extend(hidden_credential(route, source, program.reads(), &path));
-            warnings.extend(guards::check(document, route, key, source, program.reads(), &path));
-            if program.reads().json && matches!(key, ExpressionKey::Rule(_)) && route.allows_upgrades() {
+            warnings.extend(missing_caller(route, key, &program, &path));
+            warnings.extend(service_claim_as_list(document, route, &program, &path));
+            warnings.extend(hidden_credential(route, &program, &path));
+            warnings.extend(guards::check(document, route, key, &program, &path));
+            warnings.extend(spellings::check(document, route, key, &program, &path));
+            if program.reads().json && matches!(key, ExpressionKey::Rule(_)) && !route.upgrades.is_empty() {
                 let sentence = "This rule reads the body, but cannot see the messages of a WebSocket.";
                 warnings.push(Diagnostic::warning_at(path, sentence, "give the route `upgrades: []`"));
             }
@@ -125,17 +129,14 @@ fn is_default(document: &GatewayConfiguration, key: ExpressionKey<'_>, source: &
     defaults.any(|default| default == (key, source))
 }
 
-fn unknown_plan(
-    document: &GatewayConfiguration,
-    source: &ExpressionSource,
-    reads: &Reads,
-    path: &str,
-) -> Option<Diagnostic> {
+fn unknown_plan(document: &GatewayConfiguration, program: &Expression, path: &str) -> Option<Diagnostic> {
     // In `caller.?plan.orValue('free') == 'free'`, the name stands for tenants without a plan.
-    let is_fallback = |name: &str| source.as_str().replace('"', "'").contains(&format!("orValue('{name}')"));
     let plans = || document.plans.iter().map(|plan| plan.name.as_str());
-    let name =
-        reads.plans.iter().find(|name| !is_fallback(name) && plans().all(|plan| plan != name.as_str()))?;
+    let name = program
+        .reads()
+        .plans
+        .iter()
+        .find(|name| !program.has_default(name) && plans().all(|plan| plan != name.as_str()))?;
     let help = nearest(name, plans()).unwrap_or_else(|| "define it under `plans`".to_owned());
     Some(Diagnostic::warning_at(path, format!("No tenant can have the plan {name:?}."), help))
 }
@@ -144,30 +145,36 @@ fn unknown_plan(
 fn missing_caller(
     route: &Route,
     key: ExpressionKey<'_>,
-    source: &ExpressionSource,
-    reads: &Reads,
+    program: &Expression,
     path: &str,
 ) -> Option<Diagnostic> {
-    // With any of these, the author has probably allowed for a missing attribute.
-    const GUARDS: [&str; 4] = ["authenticated", "has(", "?", "||"];
-    if !reads.caller || GUARDS.into_iter().any(|guard| source.as_str().contains(guard)) {
-        return None;
-    }
     // A quota's `when` can keep its values from being computed.
     if matches!(key, ExpressionKey::Value(_)) && route.charges.iter().any(|charge| charge.when.is_some()) {
         return None;
     }
 
+    let is_rule_of_public_route =
+        matches!(key, ExpressionKey::Rule(_)) && route.access.credentials().is_none();
+    let rejects_visitors = program.fails_for(CallerKind::Anonymous)
+        || (is_rule_of_public_route
+            && program.reads().caller
+            && !program.may_hold_for(CallerKind::Anonymous));
+
     let (sentence, help) = match route.access.required() {
-        None => (
+        None if rejects_visitors => (
             "This expression needs a caller, but the route serves requests without a credential.",
             "require a credential in `access`, test `caller.authenticated` first, or use `ignore_defaults`",
         ),
-        Some(access) if !reads.claims.is_empty() && (access.api_keys || access.issuers.is_empty()) => (
-            "This expression reads a claim, so it rejects API keys, passwords and client certificates.",
-            "read `caller.tenant`, `caller.plan` or `caller.scopes`, or test the claim with `has(…)`",
-        ),
-        Some(_) => return None,
+        Some(access)
+            if (access.api_keys || access.issuers.is_empty())
+                && program.fails_for(CallerKind::WithoutToken) =>
+        {
+            (
+                "This expression reads a claim, so it rejects API keys, passwords and client certificates.",
+                "read `caller.tenant`, `caller.plan` or `caller.scopes`, or test the claim with `has(…)`",
+            )
+        }
+        _ => return None,
     };
     Some(Diagnostic::warning_at(path, sentence, help))
 }
@@ -176,8 +183,7 @@ fn missing_caller(
 fn service_claim_as_list(
     document: &GatewayConfiguration,
     route: &Route,
-    source: &ExpressionSource,
-    reads: &Reads,
+    program: &Expression,
     path: &str,
 ) -> Option<Diagnostic> {
     let [only] = route.access.credentials()?.issuers.as_slice() else { return None };
@@ -185,28 +191,19 @@ fn service_claim_as_list(
         return None;
     }
 
-    let text = source.as_str().replace('"', "'");
-    let ends_operand = |rest: &str| rest.trim_start().chars().next().is_none_or(|next| ")&|?".contains(next));
-    let mut spellings = reads
-        .claims
-        .iter()
-        .flat_map(|name| [format!("caller.claims['{name}']"), format!("caller.claims.{name}")]);
-    let claim = spellings.find(|claim| text.split(&format!(" in {claim}")).skip(1).any(ends_operand))?;
-
+    let claim = program.claim_used_as_list()?;
     let sentence = "The claims of an auth service are strings, so `in` always fails here.";
-    Some(Diagnostic::warning_at(path, sentence, format!("write `{claim}.split(',')`")))
+    Some(Diagnostic::warning_at(path, sentence, format!("write `caller.claims['{claim}'].split(',')`")))
 }
 
-fn hidden_credential(
-    route: &Route,
-    source: &ExpressionSource,
-    reads: &Reads,
-    path: &str,
-) -> Option<Diagnostic> {
+fn hidden_credential(route: &Route, program: &Expression, path: &str) -> Option<Diagnostic> {
+    let headers = &program.reads().headers;
     let is_read = |location: &CredentialLocation| match location {
-        CredentialLocation::Authorization => reads.headers.contains("authorization"),
-        CredentialLocation::Header(name) => reads.headers.contains(name),
-        other => source.may_read(other),
+        CredentialLocation::Authorization => headers.contains("authorization"),
+        CredentialLocation::Header(name) => headers.contains(name),
+        CredentialLocation::Cookie(name) => program.names_cookie(name),
+        CredentialLocation::Query(name) => program.names_parameter(name),
+        CredentialLocation::WebsocketProtocol(_) => false,
     };
     if !route.access.credentials()?.credential_locations().iter().any(is_read) {
         return None;

@@ -3,7 +3,7 @@
 //! An expression takes about a millisecond to compile, and 10,000 routes may inherit it. So a program does
 //! not depend on its route, and the process shares it for as long as anything uses it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use config::cost::Cost;
@@ -65,7 +65,17 @@ impl Programs {
 
     /// The claims that identities must keep, with repetitions.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
-        self.0.values().flatten().flat_map(|program| &program.reads().claims).map(String::as_str)
+        self.valid().flat_map(|program| &program.reads().claims).map(String::as_str)
+    }
+
+    /// The expressions that have compiled.
+    pub fn valid(&self) -> impl Iterator<Item = &Expression> {
+        self.0.values().flatten().map(Arc::as_ref)
+    }
+
+    /// The string constants of all expressions.
+    pub fn strings(&self) -> BTreeSet<String> {
+        self.valid().flat_map(Expression::strings).map(str::to_owned).collect()
     }
 
     /// The expressions of `route_defaults` that are invalid, even if no route inherits them.

@@ -2,12 +2,11 @@
 //! cannot add that guard without rejecting or recounting correct requests.
 
 use config::diagnostic::Diagnostic;
-use config::expressions::{ExpressionKey, ExpressionSource};
+use config::expressions::ExpressionKey;
 use config::gateway::GatewayConfiguration;
 use config::quota::KeyPart;
 use config::route::{Accept, Route};
-use expression::{Field, Reads};
-use message::header_names::lookalike_of;
+use expression::{Expression, Field, PathUse, Reads};
 
 use super::super::{JSON_BYTES_MAX, json_bytes_max};
 
@@ -18,25 +17,16 @@ pub(super) fn check(
     document: &GatewayConfiguration,
     route: &Route,
     key: ExpressionKey<'_>,
-    source: &ExpressionSource,
-    reads: &Reads,
+    program: &Expression,
     path: &str,
 ) -> Vec<Diagnostic> {
+    let reads = program.reads();
     let mut found = vec![invalid_address(reads), capped_body(route, reads)];
-    let is_decision = match key {
-        ExpressionKey::Rule(_) | ExpressionKey::When(_) => true,
-        ExpressionKey::Value(name) => {
-            route.charges.iter().flat_map(|charge| document.values_of(charge)).any(|used| used == name)
-        }
-    };
-    if is_decision {
-        found.extend([header_spelling(reads), one_of_several_cookies(reads)]);
-    }
     match key {
-        ExpressionKey::Rule(_) => found.push(unnamed_scope(route, source, reads)),
+        ExpressionKey::Rule(_) => found.push(unnamed_scope(route, program)),
         ExpressionKey::When(_) => {}
         ExpressionKey::Value(name) if is_key(document, route, name) => {
-            found.extend([key_by_path(route, source, reads), key_by_name(route, reads), key_by_id(reads)]);
+            found.extend([key_by_path(route, program), key_by_name(route, reads), key_by_id(reads)]);
         }
         ExpressionKey::Value(name) => found.push(approvals_by_id(route, name, reads)),
     }
@@ -70,28 +60,6 @@ fn capped_body(route: &Route, reads: &Reads) -> Warning {
     })
 }
 
-fn header_spelling(reads: &Reads) -> Warning {
-    if reads.headers.contains("host") {
-        let sentence = "A client can write its Host header in any letter case, and with any port.";
-        return Some((sentence.to_owned(), "read `request.host`".to_owned()));
-    }
-
-    let mut pairs = reads.headers.iter().filter_map(|name| Some((name, lookalike_of(name)?)));
-    let (name, other) = pairs.find(|(_, other)| !reads.headers.contains(other))?;
-    Some((
-        format!("Some upstreams read the header {other} as {name}, but this expression does not."),
-        format!("read both: `request.headers[?'{other}'].or(request.headers[?'{name}'])`"),
-    ))
-}
-
-fn one_of_several_cookies(reads: &Reads) -> Warning {
-    reads.all_cookies.then(|| {
-        let sentence =
-            "If a client repeats a cookie, the upstream may use another value than this expression.";
-        (sentence.to_owned(), "read `request.cookies`, which fails for different values".to_owned())
-    })
-}
-
 fn key_by_id(reads: &Reads) -> Warning {
     reads.fields.contains(&Field::Id).then(|| {
         let sentence = "Each request has its own ID, so each gets a limit of its own.";
@@ -110,30 +78,23 @@ fn approvals_by_id(route: &Route, name: &str, reads: &Reads) -> Warning {
 }
 
 /// The challenge names only the scopes that a rule tests with `in`.
-fn unnamed_scope(route: &Route, source: &ExpressionSource, reads: &Reads) -> Warning {
+fn unnamed_scope(route: &Route, program: &Expression) -> Warning {
     let has_oauth_clients = route.access.credentials()?.resource_metadata;
-    let words: Vec<&str> = source.as_str().split_whitespace().collect();
-    let is_named =
-        words.windows(2).any(|pair| pair[0].ends_with("in") && pair[1].starts_with("caller.scopes"));
-    (has_oauth_clients && reads.scopes && !is_named).then(|| {
+    (has_oauth_clients && program.reads().scopes && !program.tests_scope_with_in()).then(|| {
         let sentence = "A client that this rule rejects does not learn which scope it needs.";
         (sentence.to_owned(), "test the scope as in `'admin' in caller.scopes`".to_owned())
     })
 }
 
-fn key_by_path(route: &Route, source: &ExpressionSource, reads: &Reads) -> Warning {
-    // With a condition or a lookup, the path only selects one of a few keys.
-    let text = source.as_str();
-    if !reads.path || text.contains(" ? ") || text.contains("[?") {
-        return None;
-    }
+fn key_by_path(route: &Route, program: &Expression) -> Warning {
+    let path_use = program.path_in_result()?;
 
     let (spelling, help) = if route.accepts(Accept::EmptySegments) {
         (
             "//orders",
             "count by a capture of `match.path`, or give the route an `accept` list without `empty-segments`",
         )
-    } else if !route.accepts(Accept::OtherCase) && !text.contains("lowerAscii") {
+    } else if !route.accepts(Accept::OtherCase) && path_use == PathUse::AsSent {
         (
             "/ORDERS",
             "write `request.path.lowerAscii()`, or `accept: [other-case]` if the upstream distinguishes them",

@@ -7,7 +7,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::IssuerName;
 use config::quota::{KeyPart, Mode, Quota, QuotaKind};
 use config::route::{Charge, Route};
-use expression::Reads;
+use expression::{CallerKind, Expression, Reads};
 
 use super::super::{Programs, reads_address};
 use crate::charging::phases::counts_by_address;
@@ -45,11 +45,18 @@ struct Visitors<'c> {
 impl Visitors<'_> {
     /// The enforced quotas that a caller without an identity may pay.
     fn quotas(&self) -> impl Iterator<Item = (&Charge, &Quota)> {
-        let charges = self.route.charges.iter().filter(|charge| !is_for_customers(charge));
+        let charges =
+            self.route.charges.iter().filter(|charge| self.may_apply(charge, CallerKind::Anonymous));
         let quotas = charges.filter_map(|charge| Some((charge, self.document.quota(charge.quota.as_str())?)));
         quotas.filter(|(_, quota)| {
             quota.mode == Mode::Enforce && !quota.key.iter().any(KeyPart::is_authenticated)
         })
+    }
+
+    fn may_apply(&self, charge: &Charge, caller: CallerKind) -> bool {
+        // The index is only for messages.
+        let when = charge.when.as_ref().and_then(|when| self.programs.get(ExpressionKey::When(0), when).ok());
+        when.is_none_or(|when| when.may_hold_for(caller))
     }
 
     fn key_reads(&self, quota: &Quota, is_read: impl Fn(&Reads) -> bool) -> bool {
@@ -164,7 +171,13 @@ impl Visitors<'_> {
     /// An anonymous caller has no plan, so a customer gets around its plan by leaving out its credential.
     fn reserved_model(&self, path: &str) -> Option<Diagnostic> {
         let meter = self.route.meter.as_ref()?;
-        if self.route.require.values().any(|rule| rule.expression().as_str().contains("model")) {
+        let reads_model =
+            |rule: &Expression| rule.names_member("model") || rule.reads().params.contains_key("model");
+        let rules = self.route.expressions().filter(|(key, _)| matches!(key, ExpressionKey::Rule(_)));
+        if rules
+            .filter_map(|(key, source)| self.programs.get(key, source).ok())
+            .any(|rule| reads_model(&rule))
+        {
             return None;
         }
 
@@ -182,7 +195,7 @@ impl Visitors<'_> {
 
     fn shared_bucket(&self, path: &str) -> Option<Diagnostic> {
         let (_, quota) = self.quotas().find(|(charge, quota)| {
-            charge.when.as_ref().is_none_or(|when| !when.as_str().contains("caller."))
+            self.may_apply(charge, CallerKind::Customer)
                 && quota.key.iter().any(KeyPart::is_client_controlled)
                 && !self.is_by_address(quota)
                 && !self.is_by_caller(quota)
@@ -196,12 +209,4 @@ impl Visitors<'_> {
             "add `tenant` to the quota's key, or charge it with `when: caller.authenticated`",
         ))
     }
-}
-
-/// Whether the condition is plainly false for an anonymous caller.
-fn is_for_customers(charge: &Charge) -> bool {
-    let Some(when) = &charge.when else { return false };
-    let mut conditions = when.as_str().split("&&").map(str::trim);
-    !when.as_str().contains("||")
-        && conditions.any(|it| matches!(it, "caller.authenticated" | "has(caller.tenant)"))
 }
