@@ -61,7 +61,9 @@ pub(crate) enum Reason {
     AmbiguousParameter,
     #[error("reads a JSON member that is repeated or is spelled in another letter case")]
     AmbiguousMember,
-    #[error("is false for another reading of the path, the method, a repeated header, a claim or a name")]
+    #[error(
+        "is false for another reading of the path, the method, a repeated header, a cookie, a claim or a name"
+    )]
     FalseInOtherReading,
     #[error("is applied to a value of the wrong type")]
     WrongType,

@@ -55,6 +55,8 @@ pub struct Evaluator<'a> {
     variables: Vec<Variable<'a>>,
     query: Option<Value<'a>>,
     cookies: Option<Value<'a>>,
+    /// `None`: not requested yet. [`Value::Absent`]: no cookie is encoded.
+    decoded_cookies: Option<Value<'a>>,
     all_cookies: Option<Vec<Pair<'a>>>,
     readings: Readings<'a>,
     /// Set only within [`Evaluator::scopes_to_meet`].
@@ -76,6 +78,7 @@ impl<'a> Evaluator<'a> {
             variables: Vec::new(),
             query: None,
             cookies: None,
+            decoded_cookies: None,
             all_cookies: None,
             readings: Readings::default(),
             scope_search: None,
@@ -274,9 +277,15 @@ impl<'a> Evaluator<'a> {
             Attribute::Query => cached(&mut self.query, || {
                 Value::entries_of(inputs.query(), EqualRepeats::Unreadable, budget).map(Value::Query)
             }),
-            Attribute::Cookies => cached(&mut self.cookies, || {
-                Value::entries_of(inputs.cookies(), EqualRepeats::OneValue, budget).map(Value::Map)
-            }),
+            Attribute::Cookies => {
+                let mut map =
+                    |pairs| Value::entries_of(pairs, EqualRepeats::OneValue, budget).map(Value::Map);
+                let as_sent = cached(&mut self.cookies, || map(inputs.cookies()))?;
+                let decoded = cached(&mut self.decoded_cookies, || {
+                    inputs.decoded_cookies().map_or(Ok(Value::Absent), map)
+                })?;
+                Ok(self.readings.cookies(as_sent, decoded))
+            }
             Attribute::AllCookies(name) => {
                 values_of(self.all_cookies.get_or_insert_with(|| inputs.cookies()), name, budget)
             }

@@ -51,6 +51,16 @@ pub trait Inputs {
         &[]
     }
 
+    /// The other methods that the upstream may run, because a header or the query names them.
+    fn method_overrides(&self) -> &[String] {
+        &[]
+    }
+
+    /// The cookies without their quotes and percent-encoding. `None`: no cookie has either.
+    fn decoded_cookies(&self) -> Option<Vec<Pair<'_>>> {
+        None
+    }
+
     /// The first and the last value of a header that is repeated.
     fn header_ends(&self, _name: &str) -> Option<[&[u8]; 2]> {
         None
@@ -70,6 +80,8 @@ pub struct OtherPath {
     pub path: String,
     /// The captures of the route in this path, by name.
     pub params: Vec<(String, String)>,
+    /// Whether it is the path with its parameters, such as `/free;x` for `/free`.
+    pub keeps_parameters: bool,
 }
 
 /// A decoded name and value. `None`: the value has an invalid encoding.

@@ -35,6 +35,8 @@ pub struct CheckCall<'r> {
     pub received: &'r Received,
     /// The request's headers, as the service may see them.
     pub headers: &'r HeaderMap,
+    /// The request's own, or that of its override.
+    pub method: &'r str,
     /// The path with its query.
     pub target: &'r [u8],
     pub body: Bytes,
@@ -84,7 +86,7 @@ impl CheckCall<'_> {
         };
         let mut request = HttpRequest {
             id: received.arrival().id.to_string(),
-            method: received.method().to_string(),
+            method: self.method.to_owned(),
             headers: self.joined_headers(),
             path: text(self.target),
             host: received.requested_host().map(|host| text(host.as_bytes())).unwrap_or_default(),

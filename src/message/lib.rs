@@ -32,6 +32,7 @@ pub mod named_values;
 pub mod noise_headers;
 pub mod paths;
 pub mod proxy_headers;
+pub mod readings;
 pub mod received;
 pub mod recorded_path;
 pub mod redaction;

@@ -106,7 +106,7 @@ fn append_query(mut own: String, sent: &str) -> String {
 }
 
 /// The name of a query parameter as PHP reads it: `user.id`, `+user_id` and `user_id%00` are all `user_id`.
-fn parsed_name(parameter: &str) -> String {
+pub(crate) fn parsed_name(parameter: &str) -> String {
     let name = parameter.split('=').next().unwrap_or_default().replace('+', " ");
     let name = percent_decode_str(&name).decode_utf8_lossy();
     let name = name.split('\0').next().unwrap_or_default().trim_start_matches(' ');

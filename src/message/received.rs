@@ -6,6 +6,7 @@ mod tests;
 mod validation;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ use super::grpc_web::GrpcWebCall;
 use super::header_set::HeaderSet;
 use super::request_id::{self, RequestId};
 use super::variables::Variables;
-use super::{credential, forwarded, head, max_forwards, named_values, paths};
+use super::{credential, forwarded, head, max_forwards, named_values, paths, readings};
 use crate::rejection::Rejection;
 
 /// Where and when a request came in.
@@ -220,6 +221,11 @@ impl Received {
     /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
     pub fn method(&self) -> &Method {
         &self.0.parts.method
+    }
+
+    /// See [`readings::method_overrides`].
+    pub fn method_overrides(&self) -> BTreeSet<String> {
+        readings::method_overrides(self.method().as_str(), self.headers(), self.query())
     }
 
     pub fn version(&self) -> Version {

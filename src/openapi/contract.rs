@@ -185,7 +185,7 @@ impl CompiledContract {
     /// declares.
     ///
     /// # Errors
-    /// The contract lacks the path or the method, or an upstream could read the path as that of another
+    /// The contract lacks the path or the method, or an upstream could read the request as a call of another
     /// operation.
     pub fn find(&self, base: &str, request: &Received) -> Result<Option<Call<'_>>, Rejection> {
         self.find_in(&self.paths, base, request)
@@ -259,7 +259,16 @@ impl CompiledContract {
     }
 
     fn call(&self, tree: &PathTree, request: &Received, segments: &Segments<'_>) -> Option<Call<'_>> {
-        let method = request.method();
+        self.call_with(request.method().as_str(), tree, request, segments)
+    }
+
+    fn call_with(
+        &self,
+        method: &str,
+        tree: &PathTree,
+        request: &Received,
+        segments: &Segments<'_>,
+    ) -> Option<Call<'_>> {
         let found = tree.find(segments, &mut |indexes| {
             let with_method = |method: &str| {
                 let operations = indexes.iter().map(|index| &self.operations[*index]);
@@ -269,15 +278,14 @@ impl CompiledContract {
                     .min_by_key(|operation| std::cmp::Reverse(operation.query.len()))
                     .map(|operation| operation.index)
             };
-            match with_method(method.as_str()) {
-                None if method == Method::HEAD => with_method("GET"),
+            match with_method(method) {
+                None if method == "HEAD" => with_method("GET"),
                 found => found,
             }
         });
 
         let Some((index, wildcards)) = found else {
-            let is_served_by =
-                |declared: &str| declared == method.as_str() || (declared == "GET" && method == Method::HEAD);
+            let is_served_by = |declared: &str| declared == method || (declared == "GET" && method == "HEAD");
             let calls = self.calls_with_encoded_names(tree, request, segments);
             return calls.into_iter().find(|call| is_served_by(&call.operation.method));
         };

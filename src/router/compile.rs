@@ -58,7 +58,7 @@ use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
 use crate::policy::direct::{Direct, Fallback};
-use crate::policy::expressions::{Programs, RouteExpressions};
+use crate::policy::expressions::{Programs, RouteExpressions, with_effective_upgrades};
 use crate::policy::flags::FlagsRule;
 use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
@@ -334,10 +334,12 @@ impl Compiler<'_> {
                 continue;
             }
 
-            let rule = self.route_with_variants(&llm::with_defaults(route)).unwrap_or_else(|error| {
-                problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
-                self.closed_route(route)
-            });
+            let effective = llm::with_defaults(route);
+            let rule =
+                self.route_with_variants(&with_effective_upgrades(&effective)).unwrap_or_else(|error| {
+                    problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
+                    self.closed_route(route)
+                });
             rules.push(Arc::new(rule));
         }
         rules

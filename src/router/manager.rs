@@ -326,7 +326,7 @@ impl FindRoute for Routes {
         let table = &published.table;
         let (search, _) = table.search(&request, &mut has_claims);
 
-        // Another reading of the path may select another route, or make the request ambiguous.
+        // Another reading of the request may select another route, or make the request ambiguous.
         let spelled = received.spelled();
         let mut ambiguity = spelled
             .and_then(|spelled| table.ambiguity(&request, spelled, |rule| &rule.route, &mut has_claims));

@@ -32,7 +32,7 @@ pub(super) fn explain(
         Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)))
             .with_variants(document, |route| route);
     let input = MatchInput::of(received);
-    // A better protected route may take the request, although its path is spelled differently.
+    // A better protected route may take the request, because of another reading of it.
     let protected = match table.explain_ambiguity(&input, received.spelled(), claims, |route| route) {
         Ok(protected) => protected,
         Err(ambiguity) => {
@@ -52,7 +52,7 @@ pub(super) fn explain(
             let path = &entry.matches().path;
             let mut summary = format!("{name} matches, by {} {}", path.kind(), path.text());
             if protected.is_some() {
-                summary += " (ignoring letter case and a trailing slash)";
+                summary += " (in another reading of the request)";
             }
             (Some(name), summary)
         }
@@ -87,7 +87,7 @@ pub(super) fn explain(
     explanation
 }
 
-fn describe_ambiguity(ambiguity: Ambiguity<'_, '_, &Route>) -> String {
+fn describe_ambiguity(ambiguity: Ambiguity<'_, &Route>) -> String {
     match ambiguity {
         Ambiguity::Another(entry, path) => {
             format!(
@@ -103,6 +103,20 @@ fn describe_ambiguity(ambiguity: Ambiguity<'_, '_, &Route>) -> String {
             needed.as_str(),
             matched.name()
         ),
+        Ambiguity::Parameters(protected) => format!(
+            "Rejected with 400: an upstream could read the `;` as a part of its segment, and {} protects that \
+             path",
+            protected.name()
+        ),
+        Ambiguity::Override(protected) => format!(
+            "Rejected with 400: with the method of its override, the request belongs to {}",
+            protected.name()
+        ),
+        Ambiguity::UnlistedOverride(matched) => format!(
+            "Rejected with 400: the method of the override is not in the `methods` of {}",
+            matched.name()
+        ),
+        Ambiguity::SeveralOverrides(_) => format!("Rejected with 400: {}", ambiguity.why()),
         Ambiguity::NotAccepted(entry, what) => {
             let word =
                 Accept::WORDS.into_iter().find(|(_, accept)| *accept == what).map_or("", |(word, _)| word);

@@ -7,8 +7,13 @@
 //!
 //! A comparison that matches the request as it was sent matches in every reading. A rule that lists what is
 //! allowed, such as `request.path.matches('^/files/[^/]+$')`, therefore keeps admitting `/files/a%2Fb`.
+//!
+//! That must not apply to a [`Substitution`], which is another request and no other spelling of the same:
+//! `request.method in ['GET', 'POST']` must reject a POST that is overridden with DELETE. So the whole
+//! expression is evaluated again for each of those, with its own other readings.
 
 use std::borrow::Cow;
+use std::iter::once;
 
 use super::comparisons::Comparison;
 use super::{Evaluator, Scalar};
@@ -23,9 +28,21 @@ pub struct ValueResults {
     pub as_sent: Option<Scalar>,
     /// The results for other readings of the request that differ from `as_sent`. Usually empty.
     pub others: Vec<Result<Option<Scalar>, EvaluationError>>,
+    /// The results with a method override, or with the parameters of the path, that differ from `as_sent`.
+    /// Usually empty.
+    pub substituted: Vec<Result<Option<Scalar>, EvaluationError>>,
     /// Whether the request has several values for one input, and the upstream may use any of them: a repeated
     /// header, or a field in both of its spellings.
     pub has_conflict: bool,
+}
+
+/// Replaces the request as it was sent, in all comparisons.
+#[derive(Clone, Copy, Default)]
+struct Substitution<'a> {
+    /// One of [`Inputs::method_overrides`].
+    method: Option<&'a str>,
+    /// The path with its parameters.
+    path: Option<&'a OtherPath>,
 }
 
 /// What the attributes return instead of the request as it was sent, which is the default.
@@ -37,6 +54,7 @@ struct Variant {
     header: Option<usize>,
     /// Frameworks serve HEAD from their handler for GET.
     is_head_as_get: bool,
+    decodes_cookies: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -59,6 +77,7 @@ pub(super) struct Marks {
 pub(super) struct Readings<'a> {
     reads: Option<&'a Reads>,
     pub(super) marks: Marks,
+    substitution: Substitution<'a>,
     /// The reading that comparisons are tried on. `None`: they try all, but only to set `has_other_match`.
     assumed: Option<Reading>,
     /// Set while one comparison is evaluated again.
@@ -91,12 +110,18 @@ impl<'a> Readings<'a> {
     }
 
     fn other_path(&self, inputs: &'a dyn Inputs) -> Option<&'a OtherPath> {
-        let index = self.active?.path?;
-        inputs.other_paths().get(index)
+        match self.active.and_then(|variant| variant.path) {
+            Some(index) => inputs.other_paths().get(index),
+            None => self.substitution.path,
+        }
+    }
+
+    fn substituted_method(&self, inputs: &'a dyn Inputs) -> Option<Cow<'a, str>> {
+        self.substitution.method.map(Cow::Borrowed).or_else(|| inputs.text(Field::Method))
     }
 
     pub(super) fn method(&mut self, inputs: &'a dyn Inputs) -> Option<Cow<'a, str>> {
-        let method = inputs.text(Field::Method)?;
+        let method = self.substituted_method(inputs)?;
         if method != "HEAD" {
             return Some(method);
         }
@@ -125,39 +150,50 @@ impl<'a> Readings<'a> {
         }
     }
 
+    /// `decoded` is absent if it would equal `as_sent`.
+    pub(super) fn cookies(&mut self, as_sent: Value<'a>, decoded: Value<'a>) -> Value<'a> {
+        if decoded.is_absent() {
+            return as_sent;
+        }
+
+        self.marks.other += 1;
+        if self.active.is_some_and(|variant| variant.decodes_cookies) { decoded } else { as_sent }
+    }
+
     fn reads_path(&self) -> bool {
         self.reads.is_some_and(|reads| reads.path || !reads.params.is_empty())
     }
 
     /// Every combination of the variants of the attributes that the expression reads.
-    fn variants(&mut self, inputs: &dyn Inputs) -> &[Variant] {
+    fn variants(&mut self, inputs: &'a dyn Inputs) -> &[Variant] {
         let Some(reads) = self.reads else { return &[] };
         let reads_path = self.reads_path();
+        let is_head = reads.method && self.substituted_method(inputs).is_some_and(|method| method == "HEAD");
 
         self.variants.get_or_insert_with(|| {
             let paths = if reads_path { inputs.other_paths().len() } else { 0 };
             let is_repeated = reads.headers.iter().any(|name| inputs.header_ends(name).is_some());
             let headers = if is_repeated { 2 } else { 0 };
-            let is_head = reads.method && inputs.text(Field::Method).is_some_and(|method| method == "HEAD");
-            let indexes = |count: usize| std::iter::once(None).chain((0..count).map(Some));
+            let has_encoded_cookie = reads.cookies && inputs.decoded_cookies().is_some();
+            let indexes = |count: usize| once(None).chain((0..count).map(Some));
 
             let mut variants = Vec::new();
             for path in indexes(paths) {
                 for header in indexes(headers) {
                     for &is_head_as_get in choices(is_head) {
-                        let variant = Variant { path, header, is_head_as_get };
-                        if variant != Variant::default() {
-                            variants.push(variant);
+                        for &decodes_cookies in choices(has_encoded_cookie) {
+                            variants.push(Variant { path, header, is_head_as_get, decodes_cookies });
                         }
                     }
                 }
             }
+            variants.retain(|variant| *variant != Variant::default());
             variants
         })
     }
 
     /// An upstream can be lenient in one respect and strict in another, so each combination is a reading.
-    fn all(&mut self, inputs: &dyn Inputs) -> Vec<Reading> {
+    fn all(&mut self, inputs: &'a dyn Inputs) -> Vec<Reading> {
         let most = if self.reads_path() { inputs.leniency() } else { Leniency::default() };
 
         let mut readings = Vec::new();
@@ -189,7 +225,7 @@ impl<'a> Evaluator<'a> {
             return Ok(false);
         }
 
-        for result in self.in_other_readings(|this| this.test(&expression.root)) {
+        for result in self.test_other_readings(expression) {
             if !result? {
                 return Err(Failure::from(Reason::FalseInOtherReading).into());
             }
@@ -207,8 +243,14 @@ impl<'a> Evaluator<'a> {
             return Ok(true);
         }
 
-        let others = self.in_other_readings(|this| this.test(&expression.root));
-        Ok(others.iter().any(|result| !matches!(result, Ok(false))))
+        Ok(self.test_other_readings(expression).iter().any(|result| !matches!(result, Ok(false))))
+    }
+
+    #[inline]
+    fn test_other_readings(&mut self, expression: &'a Expression) -> Vec<Result<bool, Failure<'a>>> {
+        let mut results = self.in_other_readings(|this| this.test(&expression.root));
+        self.in_substitutions(expression, |this| this.test(&expression.root), &mut results);
+        results
     }
 
     /// [`Evaluator::value`] for all readings of the request.
@@ -222,7 +264,11 @@ impl<'a> Evaluator<'a> {
 
         let Readings { has_repeated_header, has_both_spellings, .. } = self.readings;
         let has_conflict = has_repeated_header || (has_both_spellings && !others.is_empty());
-        Ok(ValueResults { as_sent, others, has_conflict })
+
+        let mut substituted = Vec::new();
+        self.in_substitutions(expression, |this| this.scalar(expression), &mut substituted);
+        substituted.retain(|other| other.as_ref() != Ok(&as_sent));
+        Ok(ValueResults { as_sent, others, substituted, has_conflict })
     }
 
     #[inline]
@@ -248,6 +294,35 @@ impl<'a> Evaluator<'a> {
             }
         }
         results
+    }
+
+    /// Adds the results for every substitution of an attribute that `expression` reads.
+    #[inline]
+    fn in_substitutions<T>(
+        &mut self,
+        expression: &'a Expression,
+        mut evaluate: impl FnMut(&mut Self) -> T,
+        results: &mut Vec<T>,
+    ) {
+        let inputs = self.inputs;
+        let methods = if expression.reads.method { inputs.method_overrides() } else { &[] };
+        let other_paths = if self.readings.reads_path() { inputs.other_paths() } else { &[] };
+        let with_parameters = other_paths.iter().find(|path| path.keeps_parameters);
+        if methods.is_empty() && with_parameters.is_none() {
+            return;
+        }
+
+        let methods = once(None).chain(methods.iter().map(|method| Some(method.as_str())));
+        let all = methods.flat_map(|method| {
+            once(None).chain(with_parameters.map(Some)).map(move |path| Substitution { method, path })
+        });
+        // The first is the request as it was sent.
+        for substitution in all.skip(1) {
+            self.begin(expression);
+            self.readings.substitution = substitution;
+            results.push(evaluate(self));
+            results.extend(self.in_other_readings(&mut evaluate));
+        }
     }
 
     #[cold]

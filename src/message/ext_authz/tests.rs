@@ -139,6 +139,7 @@ async fn a_request_is_described_as_envoy_does() {
         let call = CheckCall {
             received: &received,
             headers: received.headers(),
+            method: received.method().as_str(),
             target: b"/a?b=c",
             body: Bytes::from_static(body),
             context: &context,

@@ -34,12 +34,16 @@ pub enum MismatchedSetting {
     Upgrades { allowed: Vec<String> },
     /// Another interpretation of the request's path matches this path of the route.
     Path(String),
+    /// The request overrides its method, and the route with these `match.methods` cannot serve both readings.
+    Methods(Vec<String>),
 }
 
 impl RouteMismatch {
     pub(super) fn problem_type(&self) -> ProblemType {
         match self.setting {
-            MismatchedSetting::Accept { .. } | MismatchedSetting::Path(_) => ProblemType::Malformed,
+            MismatchedSetting::Accept { .. } | MismatchedSetting::Path(_) | MismatchedSetting::Methods(_) => {
+                ProblemType::Malformed
+            }
             MismatchedSetting::Upgrades { .. } => ProblemType::NotSupported,
         }
     }

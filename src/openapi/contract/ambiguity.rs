@@ -2,13 +2,14 @@
 //!
 //! Express ignores letter case and a trailing slash, so `/users/ADMIN` must not reach `/users/admin` with the
 //! security requirements of `/users/{id}`. Servers also disagree on which value of a repeated query parameter
-//! counts.
+//! counts, and on whether a method override does.
 
-use message::named_values;
 use message::received::Received;
 use message::rejection::Rejection;
+use message::{named_values, readings};
 
 use super::Call;
+use super::parameter::ParameterRule;
 use super::paths::{self, PathTree, Segments};
 
 /// The path in lowercase and without a trailing slash.
@@ -34,7 +35,34 @@ impl Call<'_> {
                 why: "a server could read the path as that of another operation",
             });
         }
+
+        let overrides = request.method_overrides();
+        if overrides.len() > 1 {
+            return Err(Rejection::Malformed { why: readings::SEVERAL_OVERRIDES });
+        }
+        if overrides.first().is_some_and(|method| !self.allows_override(method, tree, request, segments)) {
+            return Err(Rejection::Malformed { why: "the operation does not allow this method override" });
+        }
         Ok(())
+    }
+
+    /// An operation can declare an override, as Laravel needs for the upload of a PUT. Its schemas then describe
+    /// the request, but its security requirements must not replace those of the other operation.
+    fn allows_override(
+        &self,
+        method: &str,
+        tree: &PathTree,
+        request: &Received,
+        segments: &Segments<'_>,
+    ) -> bool {
+        let own = self.operation;
+        let is_declared = own.parameters.iter().any(ParameterRule::is_method_override)
+            || own.query.iter().any(|(name, _)| readings::is_override_parameter(name));
+
+        is_declared
+            && self.contract.call_with(method, tree, request, segments).is_none_or(|other| {
+                other.operation.security == own.security || other.operation.allows_anonymous()
+            })
     }
 
     fn repeats_selecting_parameter(

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use config::contract::Location;
-use message::named_values;
 use message::received::Received;
 use message::rejection::InputError;
+use message::{named_values, readings};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -62,6 +62,16 @@ fn is_nested(shape: &Shape<'_>, is_exploded_object: bool) -> bool {
 }
 
 impl ParameterRule {
+    pub(super) fn is_method_override(&self) -> bool {
+        match self.location {
+            Location::Header => {
+                self.name.parse::<http::HeaderName>().is_ok_and(|name| readings::is_override_header(&name))
+            }
+            Location::Query => readings::is_override_parameter(&self.name),
+            _ => false,
+        }
+    }
+
     pub fn compile<'d>(
         api: &Api<'d>,
         operation: &Operation<'d>,

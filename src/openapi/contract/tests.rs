@@ -312,3 +312,24 @@ fn unvalidated_parts_are_warnings() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn an_operation_must_declare_a_method_override_and_cannot_lend_its_security() {
+    let contract = compile(
+        "{openapi: 3.1.0, components: {securitySchemes: {key: {type: http, scheme: bearer}}}, paths: {
+          /plain: {post: {}, put: {}},
+          /upload: {post: {parameters: [{name: _method, in: query}]}, put: {}, delete: {security: [{key: []}]}}}}",
+    );
+
+    for (line, method, is_found) in [
+        ("POST /plain", "POST", true),
+        ("POST /plain", "PUT", false),
+        ("POST /plain", "DELETE", false),
+        ("POST /upload?_method=PUT", "", true),
+        ("POST /upload?_method=DELETE", "", false),
+        ("POST /upload?_method=PATCH", "PUT", false),
+    ] {
+        let request = request(line, &[("x-http-method-override", method)]);
+        assert_eq!(contract.find("", &request).is_ok(), is_found, "{line} as {method}");
+    }
+}

@@ -5,30 +5,39 @@
 //! If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
 //!
-//! Letter case and trailing slashes have a narrower rule; see `table/variants.rs`.
+//! [`message::readings`] lists the interpretations. Those that ordinary requests have, such as another letter
+//! case, follow a narrower rule; see `table/variants.rs`.
 
-use config::path_normalization::{self, NormalizedPath, after_host};
+use config::path_normalization::NormalizedPath;
 use config::route::{Accept, Protections, Route};
 use config::template::Variable;
-use message::paths::after_prefix;
+use message::readings;
 
 use super::entry::Entry;
 use super::match_input::MatchInput;
 use super::table::Table;
 
-/// Why a request is rejected because of its path, even if a route matches.
+/// Why a request is rejected because of its path or a method override, even if a route matches.
 #[derive(Debug)]
-pub enum Ambiguity<'t, 'p, T> {
+pub enum Ambiguity<'t, T> {
     /// The route does not accept such paths.
     NotAccepted(&'t Entry<T>, Accept),
     /// Interpreted as this path, the request matches another route.
-    Another(&'t Entry<T>, &'p str),
+    Another(&'t Entry<T>, String),
     /// In another letter case, or with or without a trailing slash, the path belongs to a better protected
     /// route.
     Variant { matched: &'t Entry<T>, protected: &'t Entry<T>, needed: Accept },
+    /// With its parameters as a part of their segments, the path belongs to this better protected route.
+    Parameters(&'t Entry<T>),
+    /// With the method of its override, the request belongs to this route, which cannot serve it as it is.
+    Override(&'t Entry<T>),
+    /// No route sends the method of the override to the upstream of this route, which has matched.
+    UnlistedOverride(&'t Entry<T>),
+    /// The request has matched this route, and names several other methods.
+    SeveralOverrides(&'t Entry<T>),
 }
 
-impl<T> Ambiguity<'_, '_, T> {
+impl<T> Ambiguity<'_, T> {
     /// The message for the log and the client. It reveals nothing about routes.
     pub fn why(&self) -> &'static str {
         match self {
@@ -37,7 +46,9 @@ impl<T> Ambiguity<'_, '_, T> {
             Self::NotAccepted(_, Accept::EncodedBackslashes) => "the path contains an encoded backslash",
             Self::NotAccepted(_, Accept::EncodedControls) => "the path contains an encoded control character",
             Self::NotAccepted(..) => "the path contains an empty segment",
-            Self::Another(..) | Self::Variant { .. } => "the path is ambiguous",
+            Self::Another(..) | Self::Variant { .. } | Self::Parameters(_) => "the path is ambiguous",
+            Self::Override(_) | Self::UnlistedOverride(_) => "the method override is not allowed here",
+            Self::SeveralOverrides(_) => readings::SEVERAL_OVERRIDES,
         }
     }
 }
@@ -45,16 +56,17 @@ impl<T> Ambiguity<'_, '_, T> {
 impl<T> Table<T> {
     /// Checks a path for ambiguity, with one route lookup per interpretation. `has_claims` is as in
     /// [`Table::find`].
-    pub fn ambiguity<'t, 'p>(
-        &'t self,
+    pub fn ambiguity(
+        &self,
         request: &MatchInput<'_>,
-        path: &'p NormalizedPath,
+        path: &NormalizedPath,
         route_of: fn(&T) -> &Route,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
-    ) -> Option<Ambiguity<'t, 'p, T>> {
+    ) -> Option<Ambiguity<'_, T>> {
         let best = self.search(request, has_claims).0.best;
 
-        for interpretation in &path.interpretations {
+        let stripped_prefix = best.and_then(|best| best.entry.prefix_to_strip());
+        for interpretation in readings::other_paths(path, stripped_prefix).iter() {
             let request = MatchInput { path: &interpretation.path, ..*request };
             let Some(other) = self.search(&request, has_claims).0.best else { continue };
             let is_harmless = interpretation.is_cut_early
@@ -62,21 +74,17 @@ impl<T> Table<T> {
             let changes_route = match best {
                 None => true,
                 Some(best) if std::ptr::eq(best.entry, other.entry) => false,
-                // Path parameters are not part of a segment, unless keeping them matches a route of higher
-                // precedence.
+                // A route of lower precedence, such as `/` for `/shop;jsessionid=1`, is compared by its
+                // protections later.
                 Some(best) => !interpretation.keeps_parameters || other.is_preferred_to(&best),
             };
             if changes_route && !is_harmless {
-                return Some(Ambiguity::Another(other.entry, &interpretation.path));
+                return Some(Ambiguity::Another(other.entry, interpretation.path.clone()));
             }
         }
 
-        let entry = best?.entry;
-        if let Some(ambiguity) = self.ambiguity_without_prefix(entry, request, path, route_of, has_claims) {
-            return Some(ambiguity);
-        }
-
         // No interpretation leads to another route. The route must still accept the unusual spelling.
+        let entry = best?.entry;
         let forms = [
             (path.escapes.has_slashes, Accept::EncodedSlashes),
             (path.escapes.has_dots, Accept::EncodedDots),
@@ -86,46 +94,6 @@ impl<T> Table<T> {
         ];
         let (_, form) = forms.into_iter().find(|&(is_present, form)| is_present && !entry.accepts(form))?;
         Some(Ambiguity::NotAccepted(entry, form))
-    }
-
-    /// Checks the path that remains if `entry` strips its prefix. For example, `/app//x/admin` becomes
-    /// `//x/admin`, which an upstream may read as the host `x` and the path `/admin`.
-    fn ambiguity_without_prefix<'t, 'p>(
-        &'t self,
-        entry: &'t Entry<T>,
-        request: &MatchInput<'_>,
-        path: &'p NormalizedPath,
-        route_of: fn(&T) -> &Route,
-        has_claims: &mut impl FnMut(&Entry<T>) -> bool,
-    ) -> Option<Ambiguity<'t, 'p, T>> {
-        let prefix = entry.prefix_to_strip()?;
-        let mut other_route = |reading: &str| {
-            let request = MatchInput { path: reading, ..*request };
-            let other = self.search(&request, has_claims).0.best?.entry;
-            let is_harmless = std::ptr::eq(entry, other) || can_replace(entry, other, route_of);
-            (!is_harmless).then_some(other)
-        };
-
-        for (whole, rest) in path.readings().filter_map(|reading| without_host(prefix, reading)) {
-            if let Some(other) = other_route(&whole) {
-                return Some(Ambiguity::Another(other, rest));
-            }
-        }
-
-        // The upstream may also remove the host first, and decode only the rest.
-        if let Some(sent) = &path.with_double_slash
-            && let Some((whole, rest)) = without_host(prefix, sent)
-        {
-            let other = match path_normalization::read(&whole) {
-                Ok(Some(shortened)) => shortened.readings().find_map(&mut other_route),
-                Ok(None) => other_route(&whole),
-                Err(_) => Some(entry),
-            };
-            if let Some(other) = other {
-                return Some(Ambiguity::Another(other, rest));
-            }
-        }
-        None
     }
 }
 
@@ -162,27 +130,6 @@ fn depends_on_match(route: &Route) -> bool {
         || route.meter.is_some()
         || route.expressions().next().is_some()
         || route.headers.templates().any(|template| template.names().any(is_from_match))
-}
-
-/// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has
-/// the prefix again.
-pub(crate) fn readings_without_host(prefix: &str, path: &NormalizedPath) -> Vec<String> {
-    let shorten = |reading: &str| without_host(prefix, reading).map(|(whole, _)| whole);
-    let mut readings: Vec<String> = path.readings().filter_map(shorten).collect();
-    if let Some(whole) = path.with_double_slash.as_deref().and_then(shorten) {
-        match path_normalization::read(&whole) {
-            Ok(Some(shortened)) => readings.extend(shortened.readings().map(str::to_owned)),
-            Ok(None) | Err(_) => readings.push(whole),
-        }
-    }
-    readings
-}
-
-/// For the prefix `/app` and the path `/app//x/admin`, returns `/app/admin` and `/admin`.
-fn without_host<'p>(prefix: &str, path: &'p str) -> Option<(String, &'p str)> {
-    let forwarded = after_prefix(prefix, path);
-    let rest = after_host(forwarded)?;
-    Some((format!("{}{rest}", &path[..path.len() - forwarded.len()]), rest))
 }
 
 #[cfg(test)]

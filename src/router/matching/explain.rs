@@ -111,13 +111,13 @@ impl<T> Table<T> {
     ///
     /// # Errors
     /// Why the path is rejected.
-    pub fn explain_ambiguity<'t, 'p>(
+    pub fn explain_ambiguity<'t>(
         &'t self,
         request: &MatchInput<'_>,
-        spelled: Option<&'p NormalizedPath>,
+        spelled: Option<&NormalizedPath>,
         claims: &BTreeMap<String, Vec<String>>,
         route_of: fn(&T) -> &Route,
-    ) -> Result<Option<&'t Entry<T>>, Ambiguity<'t, 'p, T>> {
+    ) -> Result<Option<&'t Entry<T>>, Ambiguity<'t, T>> {
         let mut has_claims =
             |entry: &Entry<T>| entry.unmet_claim(|name, text| has(claims, name, text)).is_none();
         if let Some(ambiguity) = spelled.and_then(|it| self.ambiguity(request, it, route_of, &mut has_claims))

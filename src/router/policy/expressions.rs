@@ -27,6 +27,7 @@ mod quotas;
 mod response;
 mod timing;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ use config::expressions::ExpressionKey;
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::route::Route;
+use config::route_defaults::DefaultKey;
 use config::template::{Part, TargetTemplate};
 use expression::{Expression, Reads};
 use http::StatusCode;
@@ -275,6 +277,22 @@ impl CompiledRule {
     fn is_early(&self, sources: &AttributeSources) -> bool {
         self.response.is_some() && !sources.is_late(self.rule.program.reads())
     }
+}
+
+/// A rule on the body cannot see the messages of a tunnel, so its route gets no upgrades from its profile. It
+/// keeps those that `upgrades` lists.
+pub fn with_effective_upgrades(route: &Route) -> Cow<'_, Route> {
+    if route.require.is_empty() || !route.upgrades.is_empty() || !route.allows_upgrades() {
+        return Cow::Borrowed(route);
+    }
+
+    let rules = route.expressions().filter(|(key, _)| matches!(key, ExpressionKey::Rule(_)));
+    if !Programs::compile(rules).valid().any(|rule| rule.reads().json) {
+        return Cow::Borrowed(route);
+    }
+    let mut route = route.clone();
+    route.ignore_defaults.push(DefaultKey::Upgrades);
+    Cow::Owned(route)
 }
 
 fn value_of(route: &Route, name: &str, programs: &Programs) -> Result<NamedProgram, RouteError> {

@@ -35,6 +35,7 @@ use super::forward_auth_edits::ForwardAuthEdits;
 use crate::RouteRule;
 use crate::error::RouteError;
 
+const ORIGINAL_METHOD: &str = "x-original-method";
 const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const TARGET: HeaderName = HeaderName::from_static("x-forwarded-uri");
 /// The target as it was sent, if that differs from [`TARGET`]. A signature may cover it.
@@ -263,6 +264,22 @@ impl ForwardAuthRule {
         parts
     }
 
+    /// Changes the head from [`Self::request`] to describe the request with the method of its override.
+    pub fn override_method(&self, head: &mut Parts, method: &str) {
+        // An override is a token, so both conversions succeed.
+        let (Ok(value), Ok(method)) = (HeaderValue::from_bytes(method.as_bytes()), method.parse()) else {
+            return;
+        };
+
+        if self.settings.original_request_headers {
+            head.headers.insert(ORIGINAL_METHOD, value.clone());
+        }
+        head.headers.insert(METHOD, value);
+        if self.settings.sends_client_method() {
+            head.method = method;
+        }
+    }
+
     /// Completes the head from [`Self::request`] for `protocol: http`.
     ///
     /// # Errors
@@ -313,7 +330,8 @@ impl ForwardAuthRule {
         now: UnixMs,
     ) -> Request<Bytes> {
         // The message has fields for these two.
-        head.headers.remove(METHOD);
+        let method = head.headers.remove(METHOD);
+        let method = method.as_ref().and_then(|method| method.to_str().ok()).unwrap_or_default();
         let target = head.headers.remove(TARGET);
         let target = target.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
         if let Some(protocol) = head.headers.remove(UPGRADE) {
@@ -324,6 +342,7 @@ impl ForwardAuthRule {
         let call = CheckCall {
             received,
             headers: &head.headers,
+            method,
             target,
             body,
             context: &self.settings.context,
@@ -344,7 +363,7 @@ impl ForwardAuthRule {
         let redirect = redirect.as_ref().map_or(&target[..], HeaderValue::as_bytes);
 
         for (name, value) in [
-            ("x-original-method", &method[..]),
+            (ORIGINAL_METHOD, &method[..]),
             ("x-original-uri", &target[..]),
             ("x-original-url", &url[..]),
             (REDIRECT, redirect),

@@ -144,6 +144,12 @@ pub(super) fn route_mismatch(mismatch: &RouteMismatch) -> SettingEffect {
                  bypass.",
             )
             .with_remedy("`quorumgate route explain` shows the other interpretation of the path."),
+        MismatchedSetting::Methods(methods) => setting("match.methods", &list(methods))
+            .cause(
+                "The request overrides its method in a header or with `_method`, and no single route covers \
+                 both methods.",
+            )
+            .with_remedy("Send the method itself, or list both methods in one route."),
     }
 }
 

@@ -236,4 +236,8 @@ impl Inputs for LoggedInputs<'_> {
     fn other_paths(&self) -> &[OtherPath] {
         self.attributes.other_paths()
     }
+
+    fn method_overrides(&self) -> &[String] {
+        self.attributes.method_overrides()
+    }
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::access::Access;
 use config::ids::{RouteName, UpstreamName};
 use config::route::{Match, Protections, Route, has_rules_of};
+use router::policy::expressions::with_effective_upgrades;
 
 use super::references::{credential, destinations};
 use super::{Scope, Split, Violation};
@@ -179,6 +180,8 @@ pub fn check_access_log(before: &Split, changed: &[&Route]) -> Result<(), Violat
 
 /// The first key in which `new` may admit more than `old`, charge less, or send other requests.
 fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
+    let old = with_effective_upgrades(old);
+    let new = with_effective_upgrades(new);
     let Protections {
         access,
         ip_restriction,

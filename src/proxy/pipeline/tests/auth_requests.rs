@@ -161,3 +161,23 @@ async fn an_approval_removes_the_clients_headers_that_it_overrides_or_names() {
         assert_eq!(forwarded.contains("x-secret"), keeps_secret, "{service}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_method_override_needs_an_approval_for_both_methods() {
+    let cases: [(Script, &str); 2] = [
+        (|_, _| UpstreamAction::Respond(OK), "200"),
+        (|_, request| UpstreamAction::Respond(if request == 1 { FORBIDDEN } else { OK }), "403"),
+    ];
+    for (script, status) in cases {
+        let rule = guarded("path: '{path}', original_request_headers: true", "");
+        let mut client = Client::connect_to(script, rule).await;
+        assert_eq!(client.outcome(&get("x-http-method-override: delete\r\n")).await, status);
+
+        let calls = client.seen();
+        for (call, method) in [(&calls[0], "GET"), (&calls[1], "DELETE")] {
+            assert!(call.starts_with(method), "{call}");
+            assert_eq!(header_of(call, "x-forwarded-method"), Some(method));
+            assert_eq!(header_of(call, "x-original-method"), Some(method));
+        }
+    }
+}

@@ -11,7 +11,7 @@ use message::auth_decision::{Approval, AuthDecision};
 use message::body_buffer::BufferBudget;
 use message::rejection::{AuthService, InvalidDecision, Rejection};
 use message::variables::{TemplateValues, Variables};
-use message::{header_values, paths};
+use message::{header_values, paths, readings};
 use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::{AuthCall, CacheKey, ForwardAuthRule, NewApproval};
@@ -142,6 +142,11 @@ impl ServiceCalls<'_> {
         service: &ForwardAuthRule,
         identity: Option<&Identity>,
     ) -> Result<Obtained, Rejection> {
+        let overrides = routed.received.method_overrides();
+        if overrides.len() > 1 {
+            return Err(Rejection::Malformed { why: readings::SEVERAL_OVERRIDES });
+        }
+
         let owner = owner_of(identity, routed);
         let body = match service.settings.body_bytes_max {
             Some(bytes_max) => self.read_body(routed, owner.clone(), bytes_max).await?,
@@ -163,12 +168,21 @@ impl ServiceCalls<'_> {
             }
         };
 
-        // A servlet container reads `/users/ann;x` as `/users/ann`, and other servers as another user. The
-        // service has to approve both.
-        if whole_path != path {
-            let head =
-                service.request(&routed.rule, &routed.received, identity, verified, &whole_path, &variables);
-            Box::pin(self.call(routed, service, head, body, owner)).await?;
+        // A servlet container reads `/users/ann;x` as `/users/ann`, and other servers as another user. Likewise,
+        // only some servers honor a method override. The service has to approve each reading.
+        let with_parameters = (whole_path != path).then_some(&whole_path);
+        let other_method = overrides.first();
+        let mut others = Vec::from_iter(with_parameters.map(|path| (path, None)));
+        if other_method.is_some() {
+            others.extend([&path].into_iter().chain(with_parameters).map(|path| (path, other_method)));
+        }
+        for (path, method) in others {
+            let mut head =
+                service.request(&routed.rule, &routed.received, identity, verified, path, &variables);
+            if let Some(method) = method {
+                service.override_method(&mut head, method);
+            }
+            Box::pin(self.call(routed, service, head, body.clone(), owner.clone())).await?;
         }
         Ok(obtained)
     }

@@ -18,16 +18,9 @@ use super::variant;
 use crate::upstream::Outgoing;
 use crate::upstream::cache_control::Visibility;
 
-/// Headers that change the method or the URL in common frameworks, or that name the caller. Upstreams do not
-/// list them in `Vary`.
-const ALWAYS_KEYED: [&str; 6] = [
-    "host",
-    "quorumgate-client-certificate",
-    "x-host",
-    "x-http-method",
-    "x-http-method-override",
-    "x-method-override",
-];
+/// Headers that change the URL in common frameworks, or that name the caller. Upstreams list neither them nor a
+/// method override in `Vary`.
+const ALWAYS_KEYED: [&str; 3] = ["host", "quorumgate-client-certificate", "x-host"];
 
 /// The responses of one resource and audience, which differ in the headers that their `Vary` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +184,7 @@ fn request_digest(rule: &CacheRule, audience: &Audience, outgoing: &Outgoing, bo
     let keyed = variant::digest(headers, |name| {
         rule.headers.contains(name)
             || ALWAYS_KEYED.contains(&name.as_str())
+            || message::readings::is_override_header(name)
             || forwarded::is_proxy_claim(name)
             || (body.is_some() && describes_body(name))
     });

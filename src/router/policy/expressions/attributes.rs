@@ -21,11 +21,11 @@ use message::header_effect::is_same_header;
 use message::identity_headers::IdentityHeaders;
 use message::named_values::{all_cookies, all_parameters};
 use message::received::Received;
-use message::{credential, head};
+use message::{credential, head, readings};
+use percent_encoding::percent_decode_str;
 
 use super::RouteExpressions;
 use crate::error::RouteError;
-use crate::matching::ambiguous_paths::readings_without_host;
 use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
 use crate::policy::trusted_headers::TrustedHeaders;
 
@@ -118,10 +118,10 @@ impl AttributeSources {
         }
     }
 
-    fn other_path(&self, path: String) -> OtherPath {
+    fn other_path(&self, path: String, keeps_parameters: bool) -> OtherPath {
         let captures = self.captures(&path).into_iter();
         let params = captures.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
-        OtherPath { path, params }
+        OtherPath { path, params, keeps_parameters }
     }
 }
 
@@ -149,6 +149,7 @@ pub struct Attributes<'r> {
     /// Only for a regular expression or a long path. An expression may read a capture thousands of times.
     captures: OnceCell<Vec<(&'r str, &'r str)>>,
     other_paths: OnceCell<Vec<OtherPath>>,
+    method_overrides: OnceCell<Vec<String>>,
 }
 
 impl<'r> Attributes<'r> {
@@ -171,6 +172,7 @@ impl<'r> Attributes<'r> {
             headers: OnceCell::new(),
             captures: OnceCell::new(),
             other_paths: OnceCell::new(),
+            method_overrides: OnceCell::new(),
         }
     }
 
@@ -289,18 +291,37 @@ impl Inputs for Attributes<'_> {
         self.sources.leniency
     }
 
-    /// The same interpretations that routing checks for ambiguity.
     fn other_paths(&self) -> &[OtherPath] {
         let Some(spelled) = self.received.spelled() else { return &[] };
 
         self.other_paths.get_or_init(|| {
-            let mut paths: BTreeSet<String> =
-                spelled.interpretations.iter().map(|it| it.path.clone()).collect();
-            if let Some(prefix) = &self.sources.prefix_to_strip {
-                paths.extend(readings_without_host(prefix, spelled));
-            }
-            paths.into_iter().map(|path| self.sources.other_path(path)).collect()
+            let all = readings::other_paths(spelled, self.sources.prefix_to_strip.as_deref());
+            // The first of these differs from the normalized path in nothing else.
+            let with_parameters = all.iter().find(|it| it.keeps_parameters).map(|it| it.path.as_str());
+
+            let paths: BTreeSet<&str> = all.iter().map(|it| it.path.as_str()).collect();
+            let other_path =
+                |path: &str| self.sources.other_path(path.to_owned(), with_parameters == Some(path));
+            paths.into_iter().map(other_path).collect()
         })
+    }
+
+    fn method_overrides(&self) -> &[String] {
+        self.method_overrides.get_or_init(|| self.received.method_overrides().into_iter().collect())
+    }
+
+    fn decoded_cookies(&self) -> Option<Vec<Pair<'_>>> {
+        let is_encoded = |value: &str| value.contains(['%', '"']);
+        let decode = |value: &str| {
+            let unquoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);
+            Cow::Owned(percent_decode_str(unquoted).decode_utf8_lossy().into_owned())
+        };
+
+        let mut cookies = all_cookies(self.visible_headers());
+        if !cookies.any(|(_, value)| value.as_deref().is_some_and(is_encoded)) {
+            return None;
+        }
+        Some(self.cookies().into_iter().map(|(name, value)| (name, value.as_deref().map(decode))).collect())
     }
 
     fn header_ends(&self, name: &str) -> Option<[&[u8]; 2]> {

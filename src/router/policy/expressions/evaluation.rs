@@ -37,7 +37,7 @@ impl ComputedValues {
 
 fn describe(results: &ValueResults) -> Option<String> {
     let as_sent = results.as_sent.as_ref().map(Scalar::to_string);
-    match results.others.iter().flatten().flatten().next() {
+    match results.others.iter().chain(&results.substituted).flatten().flatten().next() {
         Some(other) => Some(format!("{} (in another reading: {other})", as_sent.unwrap_or_default())),
         None => as_sent,
     }
@@ -52,6 +52,8 @@ enum UnusableValue {
     PathSegment,
     #[error("the expression returns more than {SHORT_VALUE_BYTES_MAX} bytes")]
     TooLong,
+    #[error("the class is another one with the method override, or with the parameters of the path")]
+    AmbiguousClass,
 }
 
 /// One phase of one request. Its expressions share one budget of work.
@@ -252,6 +254,11 @@ impl<'a> Evaluation<'a> {
         values: &mut ComputedValues,
     ) -> Result<Option<String>, Rejection> {
         let results = self.value(value, values)?;
+        // A request pays only one of the quotas, and must not choose it with an override or a parameter.
+        if results.substituted.iter().any(|other| !results.others.contains(other)) {
+            return Err(value.rejection(UnusableValue::AmbiguousClass));
+        }
+
         let class = match results.others.first() {
             Some(other) => other.as_ref().map_err(|error| value.rejection(error.clone()))?,
             None => &results.as_sent,
@@ -298,7 +305,7 @@ impl<'a> Evaluation<'a> {
         let results = self.value(&cost.value, values)?;
 
         let mut highest = cost.scale(results.as_sent.as_ref())?;
-        for other in &results.others {
+        for other in results.others.iter().chain(&results.substituted) {
             let other = other.as_ref().map_err(|error| cost.value.rejection(error.clone()))?;
             highest = highest.max(cost.scale(other.as_ref())?);
         }
@@ -341,7 +348,7 @@ impl CostExpression {
 }
 
 /// `/PAID` gets the key of `/paid`. Conflicting inputs count as missing, like a repeated header in a quota's
-/// `key`, so that a second value opens no new bucket.
+/// `key`, so that a second value opens no new bucket. Neither does a method override or a parameter in the path.
 fn key_part(results: &ValueResults) -> Option<String> {
     let result = match results.others.first() {
         _ if results.has_conflict => None,

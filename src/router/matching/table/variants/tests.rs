@@ -30,12 +30,13 @@ fn table(lines: &[&str]) -> Table<Route> {
 }
 
 /// For a POST from 127.0.0.1: `400`, `unchanged`, or the name of the route that takes it over.
-fn outcome(table: &Table<Route>, path: &str) -> String {
+fn outcome(table: &Table<Route>, target: &str) -> String {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let headers = HeaderMap::new();
     let spelled = path_normalization::read(path).expect(path);
     let normalized = spelled.as_ref().map_or(path, |it| it.normalized.as_str());
     let get = MatchInput::get("h", normalized, &headers, IpAddr::from([127, 0, 0, 1]));
-    let request = MatchInput { method: "POST", ..get };
+    let request = MatchInput { method: "POST", query: Some(query), ..get };
     match table.explain_ambiguity(&request, spelled.as_deref(), &BTreeMap::new(), |route| route) {
         Ok(None) => "unchanged".to_owned(),
         Ok(Some(entry)) => entry.name().to_string(),
@@ -210,4 +211,72 @@ fn each_accept_value_allows_only_its_own_variant() {
 fn equally_protected_routes_need_no_second_lookup() {
     let table = table(&["/; upstream: other", "/A; KEY", "/b; KEY, timeout: 1s"]);
     assert!(table.entries.iter().all(|entry| !entry.exposure.rivals.exist));
+}
+
+#[test]
+fn a_parameter_does_not_open_an_exception() {
+    for (lines, path, expected) in [
+        (&["/; KEY", "{exact: /free}"][..], "/free;x", "r0"),
+        (&["/; KEY", "/free"], "/free;x/a", "r0"),
+        (&["/; quotas: [q]", "/free"], "/free;x", "r0"),
+        (&["{template: '/users/{id}'}; KEY", "{exact: /users/me}"], "/users/me;x", "r0"),
+        (&["/; BLOCK", "/free"], "/free;x", "400"),
+        (&["/; KEY", "/login; quotas: [q]"], "/login;x", "400"),
+        (&["/; KEY", "/free; headers: {request: {remove: [x-admin]}}"], "/free;x", "400"),
+        (&["/; KEY", "/a; upstream: other", "/a/free"], "/a/free;x", "r0"),
+    ] {
+        assert_eq!(outcome(&table(lines), path), expected, "{path} with {lines:?}");
+    }
+}
+
+#[test]
+fn a_session_id_in_the_path_passes_on_an_ordinary_route() {
+    for lines in [
+        &["/shop"][..],
+        &["/", "/shop", "/admin; KEY"],
+        &["/", "/shop; KEY"],
+        &["/; quotas: [q]", "/shop; KEY"],
+        &["/; quotas: [q]", "/shop; quotas: [by-route]"],
+        &["/; upstream: other, KEY", "/shop"],
+        &["/; KEY", "/shop; strip_prefix: true"],
+        &["/; KEY", "{regex: '/shop(;jsessionid=[^/]*|/.*)?'}; priority: 1"],
+    ] {
+        assert_paths(lines, "", "/shop;jsessionid=1 /shop/cart;jsessionid=1");
+    }
+}
+
+#[test]
+fn a_method_override_does_not_avoid_the_route_of_its_method() {
+    const DELETE: &str = "/orders, methods: DELETE; KEY";
+    for (lines, target, expected) in [
+        (&["/", DELETE][..], "/orders/7?_method=DELETE", "r1"),
+        (&["/", DELETE], "/ORDERS/7?_method=DELETE", "r1"),
+        (&["/", DELETE], "/orders/7?_method=PATCH", "unchanged"),
+        (&["/", DELETE], "/about?_method=DELETE", "unchanged"),
+        (&["/", DELETE], "/orders/7?_method=PATCH&_method=DELETE", "400"),
+        (&["/; profile: transparent", DELETE], "/orders%2F7?_method=DELETE", "400"),
+        (&["/; quotas: [q]", DELETE], "/orders/7?_method=DELETE", "400"),
+        (&["/; KEY", "/orders, methods: POST"], "/orders?_method=GET", "r0"),
+        (&["/; KEY", "/orders, methods: DELETE"], "/orders?_method=DELETE", "unchanged"),
+        (&["/", "/orders, methods: GET; BLOCK"], "/orders?_method=HEAD", "400"),
+    ] {
+        assert_eq!(outcome(&table(lines), target), expected, "{target} with {lines:?}");
+    }
+}
+
+#[test]
+fn a_method_override_must_name_a_method_that_the_routes_send_to_the_upstream() {
+    let routes = ["/a, methods: [POST, PUT]", "/a, methods: PATCH", "/a, methods: GET; upstream: other"];
+    assert_paths(&routes, "/a?_method=DELETE /a?_method=GET", "/a /a?_method=PUT /a?_method=PATCH");
+}
+
+#[test]
+fn routes_that_approve_for_the_quota_service_share_their_upstream() {
+    let routes = [
+        "/; respond: {status: 200}",
+        "/admin; respond: {status: 204}, KEY",
+        "/admin/login; respond: {status: 200}",
+        "/orders, methods: DELETE; respond: {status: 200}, KEY",
+    ];
+    assert_paths(&routes, "/Admin /admin/login;x /orders?_method=DELETE", "/About /admin/login /orders");
 }

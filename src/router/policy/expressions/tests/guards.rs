@@ -1,5 +1,7 @@
 //! An expression has the guards of the setting that reads the same attribute.
 
+use config::diagnostic::Severity;
+
 use super::*;
 
 const TRANSPARENT: &str = "profile: transparent";
@@ -32,6 +34,8 @@ fn a_rule_against_a_path_covers_its_other_readings() {
         ),
         // Rules that list what is allowed, or that are about the spelling itself.
         ("request.path.matches('^/Files/[^/]+$')", "/files/a", "/Files/a%2Fb /Files/A;v=1"),
+        ("request.path == '/free'", "/free;x /free;", "/free /%66ree"),
+        ("request.path.startsWith('/shop/')", "/shop;x/cart", "/shop/cart;jsessionid=1"),
         ("!request.path.endsWith('/') && !request.path.matches('[A-Z]')", "/a/ /A", "/a"),
     ] {
         for (paths, expected) in [(rejected, false), (admitted, true)] {
@@ -50,6 +54,8 @@ fn a_capture_has_the_readings_of_its_path() {
         ("request.params.org != 'internal'", "/Internal/x", false),
         ("request.params.org == 'group%2Fproject'", "/group%2Fproject/x", true),
         ("request.params.org == 'acme'", "/ACME/x", false),
+        ("request.params.org == 'acme'", "/acme;x/y", false),
+        ("request.params.org == 'acme'", "/acme/x;jsessionid=1", true),
     ] {
         assert_eq!(admits(&[TRANSPARENT], expression, &request(path, &[])), expected, "{expression} {path}");
     }
@@ -78,6 +84,47 @@ fn a_rule_covers_head_a_repeated_header_and_a_parameter_in_camel_case() {
         ("int(request.query.?page_size.orValue('1')) <= 500", true),
     ] {
         assert_eq!(admits(&[], expression, &received), expected, "{expression}");
+    }
+}
+
+#[test]
+fn a_rule_must_hold_for_the_method_and_for_its_override() {
+    for (expression, method, expected) in [
+        ("request.method != 'DELETE'", "delete", false),
+        ("request.method != 'DELETE'", "PATCH, DELETE", false),
+        ("request.method != 'DELETE'", "PATCH", true),
+        ("request.method in ['GET', 'POST']", "DELETE", false),
+        ("request.method == 'GET'", "GET", false),
+        ("request.method != 'GET'", "HEAD", false),
+        ("request.method != 'DELETE' || !request.path.startsWith('/o/')", "DELETE", false),
+    ] {
+        let received = request_from("10.0.0.1", "POST", "/O/p", &[("x-http-method-override", method)]);
+        assert_eq!(admits(&[], expression, &received), expected, "{expression} {method}");
+    }
+}
+
+#[test]
+fn a_rule_against_a_cookie_covers_its_decoded_value() {
+    for (expression, cookie, expected) in [
+        ("request.cookies.view != 'admin'", "view=%61dmin", false),
+        ("request.cookies.view != 'admin'", "view=\"admin\"", false),
+        ("request.cookies.view != 'admin'", "view=a%20list; other=%61dmin", true),
+        ("request.cookies.view == 'a%20list'", "view=a%20list", true),
+        ("request.cookies.view == 'list'", "view=%6cist", false),
+    ] {
+        assert_eq!(admits(&[], expression, &request("/o/p", &[("cookie", cookie)])), expected, "{cookie}");
+    }
+}
+
+#[test]
+fn a_rule_on_the_body_switches_off_only_the_upgrades_of_the_profile() {
+    const ON_BODY: &str = "require: {a: '!has(request.json)'}";
+    for (keys, expected) in [
+        (&[TRANSPARENT, ON_BODY][..], false),
+        (&[TRANSPARENT, ON_BODY, "upgrades: [websocket]"], true),
+        (&[TRANSPARENT, "require: {a: \"request.path != '/request.json'\"}"], true),
+    ] {
+        assert_eq!(rule(keys).route.allows_upgrade("websocket"), expected, "{keys:?}");
     }
 }
 
@@ -114,6 +161,71 @@ fn a_request_pays_for_its_most_expensive_reading() {
         assert_eq!(terms(&[TRANSPARENT, ANY_PATH, when], &received).is_some(), is_paid, "{path}");
         let cost = terms(&[TRANSPARENT, ANY_PATH, prices, priced], &received).and_then(|terms| terms.cost);
         assert_eq!(cost, Some(if is_paid { 10 } else { 1 }), "{path}");
+    }
+}
+
+#[test]
+fn a_parameter_or_an_override_avoids_no_charge_and_opens_no_bucket() {
+    let exempt = "quotas: [{quota: rate, when: \"request.path != '/free' || request.method != 'GET'\"}]";
+    for (target, is_charged) in [("/free", false), ("/free;x", true), ("/free?_method=PUT", true)] {
+        assert_eq!(terms(&[ANY_PATH, exempt], &request(target, &[])).is_some(), is_charged, "{target}");
+    }
+
+    let received = request("/acme;x/p?_method=PUT", &[]);
+    let price = "values: {v: \"request.method == 'GET' ? 1 : 10\"}";
+    let priced = terms(&[price, "quotas: [{quota: rate, cost: {value: v, max: 10}}]"], &received);
+    assert_eq!(priced.and_then(|terms| terms.cost), Some(10));
+
+    let keyed = terms(&["values: {v: request.method + request.params.org}", "quotas: [by-value]"], &received);
+    assert_eq!(keyed.expect("it is charged").key_values, [Some("GETacme".to_owned())]);
+}
+
+#[test]
+fn an_override_cannot_choose_the_class() {
+    let rule = rule(&[
+        "values: {v: \"request.method == 'GET' ? 'read' : 'write'\"}",
+        "quotas: [{by: {value: v}, quotas: {read: rate, write: by-header}}]",
+    ]);
+    let quota = &rule.route.charges[0].quota;
+
+    for (target, expected) in [("/o/p?_method=PUT", None), ("/o/p?_method=GET", Some(400))] {
+        let received = request_from("10.0.0.1", "POST", target, &[]);
+        let terms = evaluate(&rule, &received, |evaluation, values| evaluation.terms(quota, values));
+        assert_eq!(terms.err(), expected, "{target}");
+    }
+}
+
+#[test]
+fn an_expression_that_another_spelling_avoids_is_unsafe_unless_it_fails_closed() {
+    const UNSAFE: Option<Severity> = Some(Severity::Unsafe);
+    const WARNING: Option<Severity> = Some(Severity::Warning);
+    let severity = |key: String| {
+        let document = parse(&source(&[API_KEYS, &key]));
+        let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+        findings.first().map(|finding| finding.severity)
+    };
+
+    // The expression, and its finding as a rule and as a condition.
+    for (expression, as_rule, as_condition) in [
+        ("request.headers.host != 'a' || caller.authenticated", UNSAFE, WARNING),
+        ("request.headers.host == 'a'", WARNING, UNSAFE),
+        ("request.host != 'a'", None, None),
+        ("!has(request.headers.x_debug)", UNSAFE, WARNING),
+        ("request.headers.x_token == 'secret'", WARNING, UNSAFE),
+        ("request.headers.x_org == caller.tenant", UNSAFE, UNSAFE),
+        ("!request.headers[?'x-debug'].or(request.headers[?'x_debug']).hasValue()", None, None),
+        ("request.all_cookies.view[0] == 'list'", UNSAFE, UNSAFE),
+        ("request.all_cookies.view.all(it, it == 'list')", WARNING, WARNING),
+        ("request.path.indexOf('/admin') < 0", UNSAFE, None),
+        ("request.path.indexOf('/docs') == 0", None, UNSAFE),
+        ("request.path.lowerAscii().indexOf('/admin') < 0", None, None),
+    ] {
+        assert_eq!(severity(format!("require: {{a: {expression:?}}}")), as_rule, "{expression}");
+        assert_eq!(
+            severity(format!("quotas: [{{quota: rate, when: {expression:?}}}]")),
+            as_condition,
+            "{expression}"
+        );
     }
 }
 
@@ -181,6 +293,16 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
             "wrong credentials",
         ),
         (&[OPTIONAL, "quotas: [by-header]"], "choose a customer's key"),
+        (
+            &[OPTIONAL, "quotas: [{quota: by-header, when: has(request.query.a) || caller.authenticated}]"],
+            "choose a customer's key",
+        ),
+        (&[OPTIONAL, "quotas: [{quota: by-header, when: '!caller.authenticated'}]"], ""),
+        (
+            &[OPTIONAL, "quotas: [{quota: rate, when: has(caller.client) || caller.authenticated}]"],
+            "No enforced",
+        ),
+        (&["require: {a: caller.tenant == 'a' || caller.authenticated}"], "without a credential"),
         (&[OPTIONAL, "quotas: [rate, {quota: by-header, when: caller.authenticated}]"], ""),
         (&[OPTIONAL, "quotas: [{quota: rate, when: caller.authenticated}]"], "No enforced quota"),
         (&[OPTIONAL, METER, "quotas: [rate, {quota: money, when: caller.authenticated}]"], "No budget"),
