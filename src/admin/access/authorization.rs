@@ -17,7 +17,7 @@ use state::keyring::operators::OperatorName;
 use state::revisions::{ChangeKind, Trial};
 use state::view::View;
 
-use super::team::{self, Scope};
+use super::team::{self, EndpointComparison, Scope};
 use super::{Principal, credentials};
 use crate::configuration::source::{self, KeyFiles, VerifiedSource};
 use crate::rejection::AdminRejection;
@@ -106,6 +106,17 @@ pub fn check_unresolved(
     };
     let mut protected_files = source.key_files().iter().filter(|(key, _)| is_protected(&key.0));
     Ok(protected_files.all(|(key, file)| active_files.get(key) == Some(file)))
+}
+
+/// The part of authorization that needs DNS. `None`: the operator has no team.
+pub fn endpoint_comparison(
+    principal: &Principal,
+    view: &View,
+    document: &GatewayConfiguration,
+) -> Option<EndpointComparison> {
+    let team = principal.team.as_ref().filter(|_| principal.role != Role::Owner)?;
+    let active = view.configuration.clone().unwrap_or_default();
+    Some(EndpointComparison::new(&scope_of(team, view), &active, document, &view.endpoint_sets))
 }
 
 fn scope_of(team: &TeamName, view: &View) -> Scope {

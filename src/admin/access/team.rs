@@ -10,6 +10,7 @@ mod default_headers;
 mod overlap;
 mod protections;
 mod references;
+mod resolved_endpoints;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,8 @@ use config::ids::{EndpointSetName, IssuerName, QuotaName, RouteName, TeamName, U
 use config::route::{Charge, Route};
 use config::team::{Team, is_named_after};
 use config::upstream::Upstream;
+
+pub use self::resolved_endpoints::EndpointComparison;
 
 /// Why a team may not make a change.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +74,18 @@ pub enum Violation {
          grant from an owner."
     )]
     ForeignEndpoint { upstream: UpstreamName, other: UpstreamName },
+    #[error(
+        "The endpoint {host:?} of upstream \"{upstream}\" has the same address and port as upstream \
+         \"{other}\". Use that upstream, with a grant from an owner. For a load balancer that both share, use \
+         https, or a name that an owner has listed in teams.{team}.endpoint_hosts."
+    )]
+    ForeignAddress { team: TeamName, upstream: UpstreamName, host: String, other: UpstreamName },
+    #[error(
+        "The endpoint {host:?} of upstream \"{upstream}\" does not resolve, so the new endpoints of team \
+         \"{team}\" cannot be compared with those of other upstreams. Try again when it does, or use a name \
+         that an owner has listed in teams.{team}.endpoint_hosts."
+    )]
+    UnresolvedEndpoint { team: TeamName, upstream: UpstreamName, host: String },
     #[error(
         "Upstream \"{upstream}\" runs the service of issuer \"{issuer}\", which can bill any tenant, so only \
          an owner can change it."

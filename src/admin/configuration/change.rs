@@ -279,10 +279,15 @@ impl<'a> Attempts<'a> {
                 let draft = change.draft(&view, &accounts)?;
                 let contracts =
                     active_contracts.load(&draft.document, change.source.contracts(), &view.contracts);
-                Ok::<_, AdminRejection>((draft, contracts))
+                let endpoints = authorization::endpoint_comparison(&change.principal, &view, &draft.document);
+                Ok::<_, AdminRejection>((draft, contracts, endpoints))
             }
         };
-        let (mut draft, contracts) = slot.run(authorize).await?;
+        let (mut draft, contracts, endpoints) = slot.run(authorize).await?;
+        if let Some(endpoints) = endpoints {
+            let resolved = endpoints.look_up(&*self.admin.world.net).await;
+            slot.run(move || endpoints.check(&resolved).map_err(AdminRejection::forbidden)).await?;
+        }
 
         let active = view.configuration.clone().unwrap_or_default();
         draft.warnings.extend(missing_sets_warning(&view.endpoint_sets, &draft.document));

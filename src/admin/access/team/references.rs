@@ -192,7 +192,7 @@ fn targets(upstream: &Upstream) -> impl Iterator<Item = Endpoint> {
     })
 }
 
-fn address(endpoint: &Endpoint) -> Address {
+pub fn address(endpoint: &Endpoint) -> Address {
     let name = normalized(&endpoint.host);
     let host = match name.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) if ip.is_loopback() || ip.is_unspecified() => "localhost".to_owned(),
@@ -205,7 +205,7 @@ fn address(endpoint: &Endpoint) -> Address {
     (host, port)
 }
 
-fn normalized(host: &str) -> String {
+pub fn normalized(host: &str) -> String {
     host.trim_end_matches('.').to_ascii_lowercase()
 }
 
