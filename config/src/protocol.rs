@@ -208,6 +208,9 @@ features! {
     HeaderRules: 11,
     /// Purges of the response cache.
     CachePurges: 11,
+
+    /// An idempotency record tells a retry with other credentials from another request.
+    IdempotencyCredentials: 12,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -51,7 +51,10 @@ pub enum IdempotencyConflict {
     InProgress,
     #[error("this Idempotency-Key was already used for a different request")]
     KeyReused,
-    #[error("the request was sent to the upstream, but its outcome is unknown")]
+    #[error(
+        "a request with this Idempotency-Key was sent to the upstream, but its outcome is unknown or \
+         belongs to other credentials"
+    )]
     OutcomeUnknown,
     #[error("the request was already executed, but its response was too large to store")]
     ResponseNotStored,

@@ -404,11 +404,15 @@ impl Admitted {
 
     /// Identifies the caller in cache and idempotency keys.
     pub fn caller(&self) -> CallerId {
-        let result = match (&self.rule().forward_auth, self.approved_edits()) {
+        CallerId::new(self.authenticated.identity.as_deref(), self.copied_headers(), self.received().host())
+    }
+
+    /// The `copy_headers` of the forward auth service's response, sorted by name.
+    pub fn copied_headers(&self) -> Vec<(&http::HeaderName, &HeaderValue)> {
+        match (&self.rule().forward_auth, self.approved_edits()) {
             (Some(forward_auth), Some(edits)) => forward_auth.result(edits.copied()),
-            _ => Default::default(),
-        };
-        CallerId::new(self.authenticated.identity.as_deref(), result, self.received().host())
+            _ => Vec::new(),
+        }
     }
 
     /// The route's credential sources that hold verified credentials.

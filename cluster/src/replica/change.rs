@@ -412,6 +412,11 @@ pub(crate) async fn change_idempotency(
         if raft_node.shared.replicated.lock().state.has_no_legacy_record(&change) {
             return Ok(IdempotencyStatus::Accepted);
         }
+        // The leader has declined the older form, so this node is about to apply the switch too.
+        if matches!(change, IdempotencyChange::BeginWithCredentials { .. }) && protocol < change.protocol() {
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
         let change =
             change.clone().for_protocol(protocol).ok_or_else(|| too_old("purging idempotency records"))?;
         if !may_be_committed && context.quorum().is_lost() {

@@ -65,6 +65,7 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
             IdempotencyChange::Begin { .. }
             | IdempotencyChange::BeginOwned { .. }
             | IdempotencyChange::BeginLegacy { .. }
+            | IdempotencyChange::BeginWithCredentials { .. }
             | IdempotencyChange::Complete { .. }
             | IdempotencyChange::Release { .. } => true,
             IdempotencyChange::Purge(_) => false,

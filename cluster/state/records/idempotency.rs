@@ -62,7 +62,9 @@ pub enum IdempotencyChange {
         /// The attempt that claimed the key.
         attempt: u128,
     },
-    /// `Begin` for a request that counts against a share.
+    /// `Begin` for a request that counts against a share. From protocol 12 it only reports an existing
+    /// record, like [`Self::BeginLegacy`]. A node that has not seen the switch yet therefore cannot claim
+    /// this key while another node claims the same request with [`Self::BeginWithCredentials`].
     BeginOwned {
         key: IdempotencyKey,
         /// SHA-256 of its method, target and body.
@@ -93,6 +95,38 @@ pub enum IdempotencyChange {
         /// How long the response is stored.
         keep_ns: u64,
     },
+    /// `BeginOwned` for a request whose retries must repeat its credentials to get the response. A retry with
+    /// other credentials is neither sent nor reported as a different request.
+    BeginWithCredentials {
+        key: IdempotencyKey,
+        fingerprint: Fingerprint,
+        /// Random, identifies this attempt.
+        attempt: u128,
+        /// How long its response may take.
+        within_ns: u64,
+        /// How long the response is stored.
+        keep_ns: u64,
+        /// Its route and owner.
+        origin: Origin,
+    },
+}
+
+/// What a retry must repeat: 16 bytes of the request's digest, and 16 of the digest of its credentials. A
+/// record stores it as its payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprint([u8; 32]);
+
+impl Fingerprint {
+    /// - `payload`: SHA-256 of the method, target and body.
+    /// - `credentials`: SHA-256 of the credentials that the key does not cover.
+    pub fn new(mut payload: [u8; 32], credentials: [u8; 32]) -> Self {
+        payload[16..].copy_from_slice(&credentials[16..]);
+        Self(payload)
+    }
+
+    fn has_credentials_of(&self, record: &IdempotencyRecord) -> bool {
+        self.0[16..] == record.payload[16..]
+    }
 }
 
 impl IdempotencyChange {
@@ -107,6 +141,7 @@ impl IdempotencyChange {
             Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => {
                 Feature::TenantBounds.since()
             }
+            Self::BeginWithCredentials { .. } => Feature::IdempotencyCredentials.since(),
         }
     }
 
@@ -177,7 +212,7 @@ pub enum IdempotencyStatus {
     Completed(StoredResponse),
     /// The key was used for a different request.
     PayloadMismatch,
-    /// The request was sent, and its result is unknown.
+    /// The request was sent, and its result is unknown or belongs to other credentials.
     Unknown,
     /// The store is full.
     Full,
@@ -277,18 +312,34 @@ impl IdempotencyRecords {
     /// Maximum size of a stored response body.
     pub const BODY_BYTES_MAX: usize = 64 << 10;
 
-    fn apply_at(&mut self, change: &IdempotencyChange, now: ClusterTime) -> IdempotencyStatus {
+    fn expire(&mut self, now: ClusterTime) {
         while let Some((kept_until, key)) = self.by_expiry.first().copied()
             && kept_until <= now
         {
             self.take(&key);
         }
+    }
+
+    fn apply_at(&mut self, change: &IdempotencyChange, now: ClusterTime) -> IdempotencyStatus {
+        self.expire(now);
+        if let Some(status) = self.credentials_conflict(change, now) {
+            return status;
+        }
 
         match change {
             IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns }
-            | IdempotencyChange::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. } => {
+            | IdempotencyChange::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. }
+            | IdempotencyChange::BeginWithCredentials {
+                key,
+                fingerprint: Fingerprint(payload),
+                attempt,
+                within_ns,
+                keep_ns,
+                ..
+            } => {
                 let origin = match change {
-                    IdempotencyChange::BeginOwned { origin, .. } => Some(origin),
+                    IdempotencyChange::BeginOwned { origin, .. }
+                    | IdempotencyChange::BeginWithCredentials { origin, .. } => Some(origin),
                     _ => None,
                 };
                 if let Some(status) = self.recorded_status(key, payload, *attempt, now) {
@@ -325,6 +376,24 @@ impl IdempotencyRecords {
             }
             IdempotencyChange::Purge(selection) => IdempotencyStatus::Purged(self.purge(selection, now)),
         }
+    }
+
+    /// The status of an attempt whose key was claimed with other credentials. It may be a retry after a
+    /// renewal, or come from another caller, who must not learn whether its request is the same.
+    fn credentials_conflict(
+        &self,
+        change: &IdempotencyChange,
+        now: ClusterTime,
+    ) -> Option<IdempotencyStatus> {
+        let IdempotencyChange::BeginWithCredentials { key, fingerprint, .. } = change else { return None };
+        let record = self.records.get(key)?;
+        if record.is_void || fingerprint.has_credentials_of(record) {
+            return None;
+        }
+
+        // `Unknown` sends the client to the service, which cannot tell the result yet.
+        let is_in_flight = record.answer.is_none() && now < record.until;
+        Some(if is_in_flight { IdempotencyStatus::InFlight } else { IdempotencyStatus::Unknown })
     }
 
     /// What the record of `key` means for an attempt that begins. `None` if the attempt may claim the key.
@@ -477,6 +546,14 @@ impl Record for IdempotencyRecords {
     type Outcome = IdempotencyStatus;
 
     fn apply(&mut self, change: &IdempotencyChange, entry: EntryContext) -> IdempotencyStatus {
+        if let IdempotencyChange::BeginOwned { key, payload, attempt, .. } = change
+            && entry.protocol.supports(Feature::IdempotencyCredentials)
+        {
+            self.expire(entry.now);
+            let status = self.recorded_status(key, payload, *attempt, entry.now);
+            return status.unwrap_or(IdempotencyStatus::Accepted);
+        }
+
         self.apply_at(change, entry.now)
     }
 
@@ -508,11 +585,15 @@ impl Record for IdempotencyRecords {
 }
 
 impl crate::State {
-    /// Whether `change` is a `BeginLegacy` for which there is no record, so that it need not be proposed. A
-    /// record that only a node of protocol 3 has written precedes the switch to protocol 4 in the log.
+    /// Whether `change` only looks up a record of an older protocol and finds none, so that it need not be
+    /// proposed. Every such record precedes the switch from that protocol in the log.
     pub fn has_no_legacy_record(&self, change: &IdempotencyChange) -> bool {
-        let IdempotencyChange::BeginLegacy { key, .. } = change else { return false };
-        self.protocol() >= change.protocol()
+        let (key, successor) = match change {
+            IdempotencyChange::BeginLegacy { key, .. } => (key, Feature::TenantBounds),
+            IdempotencyChange::BeginOwned { key, .. } => (key, Feature::IdempotencyCredentials),
+            _ => return false,
+        };
+        self.protocol().supports(successor)
             && self.records.idempotency.records.get(key).is_none_or(|known| known.is_void)
     }
 

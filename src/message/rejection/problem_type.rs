@@ -373,7 +373,8 @@ problem_types! {
     OutcomeUnknown("outcome-unknown", CONFLICT, Aborted) {
         title: "Request outcome unknown",
         cause: "A request with this `Idempotency-Key` was sent to the upstream, but no response was stored: \
-            a node or the upstream failed, or a long response is still streaming. It is not sent again.",
+            a node or the upstream failed, or a long response is still streaming. Or it had other \
+            credentials, which the gateway does not verify. It is not sent again.",
         remedy: "Check with the service whether it took effect. If it did not, send it with a new key.",
     }
     ResponseNotStored("answer-not-kept", CONFLICT, Aborted) {

@@ -64,6 +64,7 @@ mod header_edits;
 mod header_rules;
 mod http2;
 mod idempotency;
+mod idempotency_credentials;
 mod interim;
 mod messages;
 mod methods;
@@ -319,7 +320,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
             forward_auth: Arc::new(CachingForwardAuth::new(pool.clone())),
             quotas: QuotaManager::new(world.clone(), Arc::new(NoLedger), views, pushes, &limits),
             accounts: AccountManager::new(&world, Arc::new(NoLedger), &limits),
-            idempotency: Arc::new(callers::Store::at_protocol(4)),
+            idempotency: Arc::new(callers::Store::at_protocol(state::PROTOCOL_MAX)),
             world: world.clone(),
         },
         mirrors: Mirrors::new(limits.mirrors_max, pool.clone(), recorder.clone()),

@@ -19,7 +19,9 @@ use message::rejection::{IdempotencyConflict, Rejection};
 use message::replay::ReplayableBody;
 use message::{grpc, head};
 use state::blob::Blob;
-use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
+use state::idempotency::{
+    Fingerprint, IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse,
+};
 use state::proposal::ProposeError;
 use telemetry::exchange::Attempts;
 
@@ -206,6 +208,8 @@ pub(crate) fn client_key(headers: &HeaderMap) -> Result<Option<&HeaderValue>, Re
 /// without `Retry-After`, may come from a proxy or a handler that failed after the request took effect.
 fn is_not_processed(status: StatusCode, headers: &HeaderMap) -> bool {
     match status {
+        // The client will renew its credential and retry with the same key.
+        StatusCode::UNAUTHORIZED => true,
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => true,
         StatusCode::SERVICE_UNAVAILABLE => headers.contains_key(header::RETRY_AFTER),
         _ => false,
@@ -256,12 +260,31 @@ impl Records {
             status => Some(status),
         };
 
-        // Then the caller's own key.
-        let payload = hash(&[&payload, &keys.cookies]);
-        let origin = self.origin.clone();
-        let begin =
-            IdempotencyChange::BeginOwned { key: keys.key, payload, attempt, within_ns, keep_ns, origin };
-        let status = self.begin(keys.key, begin, true).await?;
+        // Then the key of protocols 4 to 11. Its result says whether the cluster has switched from them,
+        // which this node may not have seen yet.
+        let previous = &keys.previous;
+        let begin = IdempotencyChange::BeginOwned {
+            key: previous.key,
+            payload: hash(&[&payload, &previous.cookies]),
+            attempt,
+            within_ns,
+            keep_ns,
+            origin: self.origin.clone(),
+        };
+        let mut status = previous.interpret(self.begin(previous.key, begin, true).await?);
+
+        // Then, after the switch and without such a record, the current key.
+        if status == IdempotencyStatus::Accepted {
+            let begin = IdempotencyChange::BeginWithCredentials {
+                key: keys.key,
+                fingerprint: Fingerprint::new(payload, keys.credentials),
+                attempt,
+                within_ns,
+                keep_ns,
+                origin: self.origin.clone(),
+            };
+            status = self.begin(keys.key, begin, true).await?;
+        }
 
         // The legacy record matters only if this caller has no record of its own.
         match legacy_conflict {

@@ -38,7 +38,7 @@ variants! {
     TenantsChange: [Set, Remove, SetV2, Merge, Suspend, Resume, Schedule, Unschedule, ClosePeriod],
     AccountCommand: [Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport, Recall],
     CalendarChange: [Advance, SetBack, CatchUp],
-    IdempotencyChange: [Begin, Complete, Release, BeginOwned, Purge, BeginLegacy],
+    IdempotencyChange: [Begin, Complete, Release, BeginOwned, Purge, BeginLegacy, BeginWithCredentials],
     CertificateChange: [Put, Remove, AcmeClient, AcmeHost, ForgetAcmeHost],
 }
 

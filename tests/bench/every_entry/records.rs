@@ -11,7 +11,7 @@ use state::certificates::{AcmeClient, AcmeHost, CertificateChange, StoredCertifi
 use state::command::Command;
 use state::contracts::ContractChunk;
 use state::endpoint_sets::{EndpointSetsChange, StoredEndpoint};
-use state::idempotency::{IdempotencyChange, IdempotencyKey, Origin, Selection, StoredResponse};
+use state::idempotency::{Fingerprint, IdempotencyChange, IdempotencyKey, Origin, Selection, StoredResponse};
 use state::keyring::operators::{Operator, OperatorChange, OperatorName, Role};
 use state::keyring::{KeyHash, KeyringChange};
 use state::revisions::{ChangeKind, RevisionNote};
@@ -98,6 +98,7 @@ fn change_operators(bench: &mut Bench) {
 fn store_responses(bench: &mut Bench) {
     let [first, second, third] = [1, 2, 3].map(|byte| IdempotencyKey([byte; 32]));
     let payload = [0; 32];
+    let fingerprint = Fingerprint::new(payload, [0; 32]);
     let within_ns = 1_000_000_000;
     let keep_ns = 60 * within_ns;
     let origin = Origin {
@@ -109,7 +110,22 @@ fn store_responses(bench: &mut Bench) {
     for change in [
         IdempotencyChange::Begin { key: first, payload, attempt: 1, within_ns, keep_ns },
         IdempotencyChange::BeginLegacy { key: second, payload, attempt: 1, within_ns, keep_ns },
-        IdempotencyChange::BeginOwned { key: third, payload, attempt: 1, within_ns, keep_ns, origin },
+        IdempotencyChange::BeginOwned {
+            key: second,
+            payload,
+            attempt: 1,
+            within_ns,
+            keep_ns,
+            origin: origin.clone(),
+        },
+        IdempotencyChange::BeginWithCredentials {
+            key: third,
+            fingerprint,
+            attempt: 1,
+            within_ns,
+            keep_ns,
+            origin,
+        },
         IdempotencyChange::Complete { key: third, attempt: 1, answer },
         IdempotencyChange::Release { key: first, attempt: 1 },
         IdempotencyChange::Purge(Selection { route: None, owner: None }),

@@ -16,3 +16,26 @@ macro_rules! frozen {
         assert_eq!(decode::<$type>(&encode(&value)).expect("it was just written"), value);
     }};
 }
+
+#[test]
+fn an_idempotency_claim_with_credentials_keeps_its_bytes() {
+    use config::ids::{RouteName, TenantId};
+    use state::idempotency::{Fingerprint, IdempotencyChange, IdempotencyKey, Origin};
+    use world::capacity::Owner;
+
+    let route = RouteName::parse("r").expect("a valid name");
+    let owner = Owner::Tenant(TenantId::parse("t").expect("an ID"));
+    frozen!(
+        IdempotencyChange::BeginWithCredentials {
+            key: IdempotencyKey([7; 32]),
+            fingerprint: Fingerprint::new([8; 32], [9; 32]),
+            attempt: 1,
+            within_ns: 2,
+            keep_ns: 3,
+            origin: Origin { route, owner },
+        },
+        IdempotencyChange,
+        "06 0707070707070707070707070707070707070707070707070707070707070707 \
+         08080808080808080808080808080808 09090909090909090909090909090909 01 02 03 0172 00 0174"
+    );
+}

@@ -219,10 +219,65 @@ fn a_legacy_begin_reports_an_existing_record_and_creates_none() {
     assert!(matches!(legacy.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
 }
 
+fn begin_with_credentials(payload: u8, credentials: u8, attempt: u128) -> IdempotencyChange {
+    IdempotencyChange::BeginWithCredentials {
+        key: numbered(1),
+        fingerprint: Fingerprint::new([payload; 32], [credentials; 32]),
+        attempt,
+        within_ns: 10 * S,
+        keep_ns: 100 * S,
+        origin: Origin { route: route("pay"), owner: visitor("pay", 1) },
+    }
+}
+
+#[test]
+fn other_credentials_get_neither_the_response_nor_the_key() {
+    use IdempotencyStatus::{Claimed, Completed, InFlight, PayloadMismatch, Unknown};
+
+    let mut store = IdempotencyRecords::default();
+    assert_eq!(store.apply_at(&begin_with_credentials(1, 1, 1), ClusterTime(0)), Claimed);
+    assert_eq!(store.apply_at(&begin_with_credentials(1, 2, 2), ClusterTime(0)), InFlight);
+    respond(&mut store, 1, "receipt");
+
+    for (payload, credentials, expected) in
+        [(1, 1, Completed(answer("receipt"))), (2, 1, PayloadMismatch), (1, 2, Unknown), (2, 2, Unknown)]
+    {
+        let retry = begin_with_credentials(payload, credentials, 3);
+        assert_eq!(store.apply_at(&retry, ClusterTime(S)), expected, "{payload} {credentials}");
+    }
+}
+
+#[test]
+fn a_released_key_is_free_for_other_credentials() {
+    let mut store = IdempotencyRecords::default();
+    store.apply_at(&begin_with_credentials(1, 1, 1), ClusterTime(0));
+    store.apply_at(&IdempotencyChange::Release { key: numbered(1), attempt: 1 }, ClusterTime(0));
+    assert_eq!(store.apply_at(&begin_with_credentials(1, 2, 2), ClusterTime(0)), IdempotencyStatus::Claimed);
+}
+
+#[test]
+fn after_the_switch_to_protocol_12_the_older_form_is_only_looked_up() {
+    let switch = Feature::IdempotencyCredentials.since();
+    let early = begin_owned(1, "pay", "acme");
+    let late = begin_owned(2, "pay", "acme");
+    let mut state = Cluster::with_protocol(switch - 1).state;
+    state.apply(50, 1, &Command::Idempotency(early.clone()));
+    assert!(!state.has_no_legacy_record(&late), "another node may still claim it");
+    assert_eq!(begin_with_credentials(1, 1, 1).for_protocol(switch - 1), None);
+
+    state.apply(51, 1, &Command::SetProtocol(switch));
+
+    // An attempt whose result was lost keeps its claim, and a node that missed the switch gets none.
+    for (change, expected) in [(&early, IdempotencyStatus::Claimed), (&late, IdempotencyStatus::Accepted)] {
+        let outcome = state.apply(52, 1, &Command::Idempotency(change.clone()));
+        assert_eq!(outcome, crate::command::Outcome::Idempotency(expected));
+    }
+    assert!(state.has_no_legacy_record(&late) && !state.has_no_legacy_record(&early));
+}
+
 #[test]
 fn owners_survive_a_snapshot() {
-    let mut state = Cluster::with(10, 10).state;
-    state.apply(50, 1, &Command::SetProtocol(Feature::TenantBounds.since()));
+    let mut state = Cluster::with_protocol(Feature::TenantBounds.since()).state;
     state.apply(51, 1, &Command::Idempotency(begin_owned(1, "pay", "acme")));
     state.apply(52, 1, &Command::Idempotency(begin(2, 1, 1)));
     let restored = through_snapshot(&state);
@@ -295,8 +350,7 @@ fn no_address_is_replicated_before_protocol_10() {
 
 #[test]
 fn anonymous_records_from_before_and_after_an_upgrade_survive_a_snapshot() {
-    let mut state = Cluster::with(10, 10).state;
-    state.apply(50, 1, &Command::SetProtocol(9));
+    let mut state = Cluster::with_protocol(9).state;
     state.apply(51, 1, &Command::Idempotency(begin_as(1, "shop", Owner::Route(route("shop")))));
     state.apply(52, 1, &Command::SetProtocol(10));
     state.apply(53, 1, &Command::Idempotency(begin_anonymous(2, "shop", 1)));

@@ -3,8 +3,6 @@
 use crate::access::{CredentialAccess, CredentialLocation, ForwardAuth};
 use crate::configuration::GatewayConfiguration;
 use crate::findings::{Findings, ValuePath};
-use crate::identity::Issuer;
-use crate::route::Route;
 
 pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Findings<'_>) {
     let routes = ValuePath::section("routes");
@@ -18,12 +16,11 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
             findings.warning(&path.key("optional"), sentence, "add a quota with `key: address`");
         }
 
-        let Some((issuer, service)) = route.access.issuer_service(&configuration.issuers) else { continue };
+        let Some((_, service)) = route.access.issuer_service(&configuration.issuers) else { continue };
         if access.optional {
             check_locations(access, service, &path.key("optional"), findings);
         }
         check_introspection(configuration, access, &path.key("issuers"), findings);
-        check_client_claim(route, issuer, &path.key("issuers"), findings);
     }
 }
 
@@ -67,14 +64,5 @@ fn check_introspection(
         let sentence =
             format!("Issuer {} introspects every opaque token, so none reaches the service.", other.name);
         findings.warning(path, sentence, "use two routes, or let the service verify both kinds of token");
-    }
-}
-
-/// Without a client, callers are told apart by their credentials, which can change between two attempts.
-fn check_client_claim(route: &Route, issuer: &Issuer, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    if route.idempotency_keys.is_some() && issuer.client_claim == "sub" {
-        let sentence = "Unless the service names the client, a retry with a new credential or cookie is \
-                        executed again despite its Idempotency-Key.";
-        findings.warning(path, sentence, "set the issuer's `client_claim`");
     }
 }

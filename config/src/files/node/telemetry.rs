@@ -91,15 +91,8 @@ section! {
 }
 
 fn parse_logged_header(text: &str) -> Result<String, Expected> {
-    const PARTS: [&str; 7] = ["assertion", "credential", "jwt", "passwd", "password", "secret", "session"];
-    const SUFFIXES: [&str; 4] = ["-auth", "-key", "signature", "sec-websocket-protocol"];
-
     let name = parse_header_name(text)?;
-    let plain = name.replace('_', "-");
-    let is_credential = ForwardAuth::is_credential_header(&plain)
-        || PARTS.iter().any(|part| plain.contains(part))
-        || SUFFIXES.iter().any(|suffix| plain.ends_with(suffix));
-    if is_credential && plain != "idempotency-key" {
+    if ForwardAuth::may_be_credential_header(&name) {
         return Err(Expected::from("a header name that does not suggest a credential")
             .with_help("the fields `tenant` and `client` identify the caller"));
     }

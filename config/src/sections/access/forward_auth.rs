@@ -160,6 +160,20 @@ impl ForwardAuth {
         let suffixes = ["authorization", "cookie", "api-key", "apikey", "token", "secret", "password"];
         suffixes.iter().any(|suffix| name.ends_with(suffix))
     }
+
+    /// Like [`Self::is_credential_header`], but also for names that merely suggest a credential, such as
+    /// `x-session-id`.
+    pub fn may_be_credential_header(name: &str) -> bool {
+        const PARTS: [&str; 7] =
+            ["assertion", "credential", "jwt", "passwd", "password", "secret", "session"];
+        const SUFFIXES: [&str; 4] = ["-auth", "-key", "signature", "sec-websocket-protocol"];
+
+        let plain = name.replace('_', "-");
+        let is_suggestive = Self::is_credential_header(&plain)
+            || PARTS.iter().any(|part| plain.contains(part))
+            || SUFFIXES.iter().any(|suffix| plain.ends_with(suffix));
+        is_suggestive && plain != "idempotency-key"
+    }
 }
 
 /// `/check` for both `/check{path}` and `/check/{path}`, because the client's path begins with a slash.

@@ -11,7 +11,9 @@ use http::{HeaderValue, Response};
 use message::rejection::{IdempotencyConflict, Rejection};
 use router::charging::named_quotas::{Check, Purpose};
 use state::blob::Blob;
-use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
+use state::idempotency::{
+    Fingerprint, IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse,
+};
 use world::capacity::Owner;
 
 use crate::steps::{IdempotencyStore, StepServices};
@@ -59,19 +61,42 @@ impl Claim {
         let mut attempt = [0; 16];
         services.world.rng.fill(&mut attempt);
         let attempt = u128::from_le_bytes(attempt);
-        let begin = IdempotencyChange::BeginOwned {
-            key,
-            payload: hash(&[payload]),
-            attempt,
-            within_ns: DECISION_TIME_MAX.as_nanos() as u64,
-            keep_ns: KEEP_FOR.as_nanos() as u64,
-            origin: Origin { route, owner: owner.clone() },
-        };
+        let payload = hash(&[payload]);
+        let within_ns = DECISION_TIME_MAX.as_nanos() as u64;
+        let keep_ns = KEEP_FOR.as_nanos() as u64;
+        let origin = Origin { route, owner: owner.clone() };
 
         // A proposal may be committed even if it fails or is cancelled. The claim is created first, so that
         // its drop releases the key in those cases.
         let mut claim = Self { store: Some(Arc::clone(&services.idempotency)), owner, key, attempt };
-        match services.idempotency.propose(&claim.owner, begin).await {
+        let begin = IdempotencyChange::BeginOwned {
+            key,
+            payload,
+            attempt,
+            within_ns,
+            keep_ns,
+            origin: origin.clone(),
+        };
+        let mut status = services.idempotency.propose(&claim.owner, begin).await;
+
+        // From protocol 12, that was only a lookup. The record belongs to the tenant, whichever service
+        // calls, so it has no credentials.
+        if matches!(status, Ok(IdempotencyStatus::Accepted)) {
+            let key = IdempotencyKey(hash(&[&key.0]));
+            let fingerprint = Fingerprint::new(payload, [0; 32]);
+            let begin = IdempotencyChange::BeginWithCredentials {
+                key,
+                fingerprint,
+                attempt,
+                within_ns,
+                keep_ns,
+                origin,
+            };
+            claim.key = key;
+            status = services.idempotency.propose(&claim.owner, begin).await;
+        }
+
+        match status {
             Ok(IdempotencyStatus::Claimed) => Ok(Continue(claim)),
             Ok(status) => {
                 // This attempt has not claimed the key, so it has nothing to release.

@@ -94,6 +94,10 @@ impl Store {
         Self(Arc::new(Mutex::new(state)))
     }
 
+    pub(super) fn switch_to(&self, protocol: u16) {
+        self.0.lock().apply(4, 1, &Command::SetProtocol(protocol));
+    }
+
     fn apply(&self, change: IdempotencyChange) -> state::idempotency::IdempotencyStatus {
         let mut state = self.0.lock();
         let change = change.for_protocol(state.protocol()).expect("every protocol has a form of it");
@@ -165,7 +169,7 @@ fn ann_then_bob(connection: usize, request: usize) -> UpstreamAction {
 
 #[tokio::test(start_paused = true)]
 async fn users_of_forward_auth_share_no_idempotency_key() {
-    let mut client = Store::at_protocol(4).client(ann_then_bob, route_of(&[FORWARD_AUTH_ONCE])).await;
+    let mut client = Store::at_protocol(12).client(ann_then_bob, route_of(&[FORWARD_AUTH_ONCE])).await;
     for expected in ["200", "200", "200 replayed", "200 replayed"] {
         assert_eq!(client.outcome(&payment("api.test", "")).await, expected);
     }
@@ -175,7 +179,7 @@ async fn users_of_forward_auth_share_no_idempotency_key() {
 #[tokio::test(start_paused = true)]
 async fn hosts_and_tokens_without_a_subject_share_no_idempotency_key() {
     let mut client =
-        Store::at_protocol(4).client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
+        Store::at_protocol(12).client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
     for (host, claims, expected) in [
         ("api.test", r#""sub":"ann""#, "200"),
         ("API.test:8080", r#""sub":"ann","jti":"2""#, "200 replayed"),
@@ -192,7 +196,7 @@ async fn hosts_and_tokens_without_a_subject_share_no_idempotency_key() {
 async fn an_anonymous_record_counts_against_its_address_from_protocol_10() {
     let rule =
         route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}}"]);
-    for (protocol, owner) in [(9, "route v1"), (10, "address ")] {
+    for (protocol, owner) in [(9, "route v1"), (10, "address "), (12, "address ")] {
         let store = Store::at_protocol(protocol);
         let mut client = store.client(|_, _| UpstreamAction::Respond(OK), rule.clone()).await;
         for expected in ["200", "200 replayed"] {
@@ -208,15 +212,15 @@ async fn an_anonymous_record_counts_against_its_address_from_protocol_10() {
 async fn a_public_route_replays_only_to_the_same_credentials() {
     let rule =
         route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}}"]);
-    let mut client = Store::at_protocol(4).client(|_, _| UpstreamAction::Respond(OK), rule).await;
+    let mut client = Store::at_protocol(12).client(|_, _| UpstreamAction::Respond(OK), rule).await;
     for (headers, expected) in [
         ("authorization: Bearer ann\r\n", "200"),
         ("authorization: Bearer bob\r\n", "200"),
         ("authorization: Bearer ann\r\n", "200 replayed"),
         ("cookie: session=ann\r\n", "200"),
         ("cookie: session=ann\r\n", "200 replayed"),
-        ("cookie: session=bob\r\n", "422"),
-        ("", "422"),
+        ("cookie: session=bob\r\n", "409"),
+        ("", "409"),
     ] {
         assert_eq!(client.outcome(&payment("api.test", headers)).await, expected, "{headers}");
     }
@@ -229,7 +233,7 @@ async fn a_response_that_a_node_of_protocol_3_stored_is_replayed() {
     let mut client = store.client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
     let request = payment("api.test", &bearer(r#""sub":"ann""#));
     assert_eq!(client.request(&request).await.1, "receipt");
-    store.0.lock().apply(4, 1, &Command::SetProtocol(4));
+    store.switch_to(4);
     assert_eq!(client.request(&request).await.1, "receipt");
     assert!(client.seen().is_empty());
 }

@@ -22,7 +22,7 @@ async fn read_until(client: &mut Client, end: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_caller_gets_a_slow_response_as_it_arrives_and_a_retry_gets_all_of_it() {
-    let mut client = client_of(&Store::at_protocol(4), |_, _| UpstreamAction::Pieces(EVENTS)).await;
+    let mut client = client_of(&Store::at_protocol(12), |_, _| UpstreamAction::Pieces(EVENTS)).await;
     let begun = Instant::now();
     client.send(&payment("api.test", "")).await;
     read_until(&mut client, "one ").await;
@@ -35,7 +35,7 @@ async fn the_first_caller_gets_a_slow_response_as_it_arrives_and_a_retry_gets_al
 
 #[tokio::test(start_paused = true)]
 async fn the_recording_continues_when_the_client_disconnects_during_the_response() {
-    let mut client = client_of(&Store::at_protocol(4), |_, _| UpstreamAction::Pieces(EVENTS)).await;
+    let mut client = client_of(&Store::at_protocol(12), |_, _| UpstreamAction::Pieces(EVENTS)).await;
     client.send(&payment("api.test", "")).await;
     read_until(&mut client, "one ").await;
     client.abort();
@@ -48,7 +48,7 @@ async fn a_response_that_is_too_large_to_store_reaches_the_first_caller() {
     const BYTES: usize = 3 << 19;
     static LARGE: LazyLock<String> =
         LazyLock::new(|| format!("HTTP/1.1 200 OK\r\ncontent-length: {BYTES}\r\n\r\n{}", "x".repeat(BYTES)));
-    let mut client = client_of(&Store::at_protocol(4), |_, _| UpstreamAction::Respond(LARGE.as_str())).await;
+    let mut client = client_of(&Store::at_protocol(12), |_, _| UpstreamAction::Respond(LARGE.as_str())).await;
     assert_eq!(client.request(&payment("api.test", "")).await.1.len(), BYTES);
     let (head, body) = client.request(&payment("api.test", "")).await;
     assert!(head.starts_with("http/1.1 409") && body.contains("answer-not-kept"), "{head}{body}");
@@ -59,7 +59,7 @@ async fn a_response_that_is_too_large_to_store_reaches_the_first_caller() {
 async fn a_truncated_response_is_neither_replayed_nor_requested_again() {
     let script: Script =
         |_, _| UpstreamAction::RespondAndClose("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhi");
-    let mut client = client_of(&Store::at_protocol(4), script).await;
+    let mut client = client_of(&Store::at_protocol(12), script).await;
     client.send(&payment("api.test", "")).await;
     let mut received = String::new();
     // The connection is aborted.
@@ -88,7 +88,7 @@ async fn a_request_that_the_upstream_did_not_process_can_be_retried() {
         ),
     ];
 
-    for protocol in [3, 4] {
+    for protocol in [3, 4, 12] {
         for (script, outcomes) in cases {
             let mut client = client_of(&Store::at_protocol(protocol), script).await;
             for expected in outcomes {
@@ -100,7 +100,7 @@ async fn a_request_that_the_upstream_did_not_process_can_be_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quoted_key_is_the_same_as_a_bare_one() {
-    for protocol in [3, 4] {
+    for protocol in [3, 4, 12] {
         let mut client = client_of(&Store::at_protocol(protocol), |_, _| UpstreamAction::Respond(OK)).await;
         let bare = payment("api.test", "");
         assert_eq!(client.outcome(&bare.replace("key: 1", "key: \"1\"")).await, "200");
