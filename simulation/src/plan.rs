@@ -300,6 +300,7 @@ fn client(client: &ClientPlan) -> String {
         address,
         replay,
         inputs,
+        renews_credential,
     } = client;
     let times = match replay {
         Some(requests) => format!("replay: {{{}}}", replay_fields(requests)),
@@ -325,6 +326,9 @@ fn client(client: &ClientPlan) -> String {
     }
     if !inputs.is_empty() {
         optional += &format!(", inputs: [{}]", Vec::from_iter(inputs.iter().map(input)).join(", "));
+    }
+    if *renews_credential {
+        optional += ", retry_credential: renewed";
     }
     let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
     format!(

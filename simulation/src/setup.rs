@@ -334,6 +334,7 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
         address: None,
         replay: None,
         inputs: Vec::new(),
+        renews_credential: false,
     };
     (limits, client)
 }

@@ -238,6 +238,13 @@ pub enum Event {
         node: HostNumber,
         end: RequestEnd,
     },
+    /// One attempt of a client that renews its credential between retries got a response.
+    AttemptAnswered {
+        number: RequestNumber,
+        /// The attempt's credential, if only the upstream verifies it.
+        unverified_credential: Option<&'static str>,
+        end: RequestEnd,
+    },
     /// A client or an upstream accepted a truncated or altered body as complete.
     WrongBody {
         number: RequestNumber,

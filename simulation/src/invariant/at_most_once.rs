@@ -3,11 +3,14 @@
 //!
 //! Source: RFC 9110 section 9.2.2. The gateway retries a request without a body over a new connection if an
 //! idle connection turns out to be closed, and a safe one at two other endpoints.
+//!
+//! The attempts of a request with an `Idempotency-Key` count together, whatever their credentials. None is
+//! told to use a new key, and the response goes to no other request and to only one unverified credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Verdict};
-use crate::history::event::{Event, Request};
+use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::clock::TrueNs;
@@ -25,6 +28,8 @@ pub struct AtMostOnce {
     hedged_routes: BTreeSet<String>,
     may_be_hedged: BTreeSet<RequestNumber>,
     hedged: u64,
+    /// The unverified credential that has received the upstream's response to each request.
+    recipients: BTreeMap<RequestNumber, &'static str>,
 }
 
 impl AtMostOnce {
@@ -55,6 +60,29 @@ impl AtMostOnce {
             (false, _) => 1,
         }
     }
+
+    fn observe_attempt(
+        &mut self,
+        number: RequestNumber,
+        unverified_credential: Option<&'static str>,
+        end: &RequestEnd,
+    ) -> Verdict {
+        let RequestEnd::Responded { echo, why, .. } = end else { return Ok(()) };
+        if why == "idempotency-key-reused" {
+            return Err(format!("request {number} was told to use a new key, which would execute it again"));
+        }
+
+        let Some(echo) = *echo else { return Ok(()) };
+        if echo != number {
+            return Err(format!("request {number} got the response to request {echo}"));
+        }
+        if let Some(credential) = unverified_credential
+            && *self.recipients.entry(number).or_insert(credential) != credential
+        {
+            return Err(format!("the response to request {number} went to two credentials"));
+        }
+        Ok(())
+    }
 }
 
 impl Invariant for AtMostOnce {
@@ -77,6 +105,9 @@ impl Invariant for AtMostOnce {
                 {
                     *most = u32::try_from(call.candidates.len()).expect("a small number").max(*most);
                 }
+            }
+            Event::AttemptAnswered { number, unverified_credential, end } => {
+                return self.observe_attempt(*number, *unverified_credential, end);
             }
             Event::Arrived { number, upstream, .. } => {
                 let (most, count) = self.sent.entry(*number).or_insert((1, 0));
@@ -115,5 +146,24 @@ mod tests {
         assert_eq!(check(&mut AtMostOnce::default(), &once), Ok(()));
         let twice = [sent(1, Token::Good), reached(1, "first"), reached(1, "first")];
         assert!(check(&mut AtMostOnce::default(), &twice).is_err());
+    }
+
+    #[test]
+    fn a_replay_to_another_caller_and_a_request_for_a_new_key_are_detected() {
+        let attempt = |credential, echo, why: &str| Event::AttemptAnswered {
+            number: 1,
+            unverified_credential: Some(credential),
+            end: RequestEnd::Responded { status: 200, echo, why: why.to_owned() },
+        };
+        for (retry, holds) in [
+            (attempt("first", Some(1), ""), true),
+            (attempt("renewed", None, "outcome-unknown"), true),
+            (attempt("renewed", Some(1), ""), false),
+            (attempt("first", Some(2), ""), false),
+            (attempt("renewed", None, "idempotency-key-reused"), false),
+        ] {
+            let verdict = check(&mut AtMostOnce::default(), &[attempt("first", Some(1), ""), retry]);
+            assert_eq!(verdict.is_ok(), holds, "{verdict:?}");
+        }
     }
 }

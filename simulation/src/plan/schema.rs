@@ -14,6 +14,7 @@ use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
 use crate::plan::{Plan, bounds};
+use crate::setup::client::RETRY_CREDENTIALS;
 use crate::setup::client::{ADDRESS_MAX, Input};
 use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
@@ -38,6 +39,11 @@ fn client() -> Value {
         ("client", text(), "The client in its token; by default the same as the tenant."),
         ("rate", rate(), "The average rate of its requests, such as `800/s` or `1/25ms`."),
         ("at_once", integer(1, 1_000), "How many requests it sends together before it pauses; by default 1."),
+        (
+            "retry_credential",
+            json!({"enum": RETRY_CREDENTIALS.map(|(word, _)| word)}),
+            "The credential of its retries on a route with `idempotency_keys`; by default `same`.",
+        ),
         (
             "during",
             json!({"type": "string", "pattern": "^[0-9.]+[a-z]+ to [0-9.]+[a-z]+$"}),

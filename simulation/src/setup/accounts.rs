@@ -397,6 +397,7 @@ impl Generator {
             address: None,
             replay: None,
             inputs: Vec::new(),
+            renews_credential: false,
         });
         self.document.clients.last_mut().expect("it was pushed just now")
     }

@@ -40,7 +40,13 @@ pub struct ClientPlan {
     /// Its requests have these times instead of a steady rate.
     pub replay: Option<Replay>,
     pub inputs: Vec<Input>,
+    /// On a route with `idempotency_keys`: whether its retries have another credential than its first
+    /// attempt.
+    pub renews_credential: bool,
 }
+
+/// The values of the plan key `retry_credential`.
+pub const RETRY_CREDENTIALS: [(&str, bool); 2] = [("same", false), ("renewed", true)];
 
 /// A header for the [expressions](crate::revision::expressions) of a client's route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,6 +136,7 @@ impl ClientPlan {
             address: None,
             replay: None,
             inputs: Vec::new(),
+            renews_credential: false,
         }
     }
 

@@ -30,7 +30,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 22] = [
+const FEATURES: [Feature; 23] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -43,6 +43,7 @@ const FEATURES: [Feature; 22] = [
     Feature { name: "hedging", one_in: 6, add: upstream_failures::add_hedging },
     Feature { name: "auth service", one_in: 4, add: callers::add_auth_service },
     Feature { name: "token introspection", one_in: 7, add: callers::add_introspection },
+    Feature { name: "renewed credentials", one_in: 2, add: callers::add_renewed_credentials },
     Feature { name: "more tenants", one_in: 3, add: callers::add_tenants },
     // No other feature copies its client, whose pauses must stay empty.
     Feature { name: "pausing tenant", one_in: 4, add: rate_limits::add_pausing_tenant },
@@ -113,7 +114,8 @@ mod tests {
     /// A feature that makes a configuration invalid is discarded, so a mistake in it would go unnoticed.
     #[test]
     fn every_feature_changes_a_workload() {
-        let drafts = [Workload::Outages, Workload::Billing].map(|it| Draft::new(it.setup(0, None)));
+        let drafts = [Workload::Outages, Workload::Billing, Workload::RateLimits]
+            .map(|it| Draft::new(it.setup(0, None)));
         for feature in &FEATURES {
             let changes = |draft: &Draft| {
                 let extended = feature.added_to(draft, false, &mut Random::new(0, feature.name));
@@ -127,7 +129,8 @@ mod tests {
     fn all_features_fit_into_one_plan_without_substituted_expressions() {
         let mut plan = Plan::parse("{workload: outages, faults: []}").expect("a valid plan");
         let mut draft = Draft::new(plan.setup.clone());
-        for feature in FEATURES.iter().filter(|feature| feature.name != "credit before overage") {
+        let need_other_workload = ["credit before overage", "renewed credentials"];
+        for feature in FEATURES.iter().filter(|feature| !need_other_workload.contains(&feature.name)) {
             let extended = feature.added_to(&draft, false, &mut Random::new(0, feature.name));
             draft = extended.unwrap_or_else(|| panic!("{}", feature.name));
         }

@@ -103,5 +103,6 @@ fn client(tenant: String, has_credentials: bool, replay: Replay) -> ClientPlan {
         address: None,
         replay: Some(replay),
         inputs: Vec::new(),
+        renews_credential: false,
     }
 }

@@ -1,6 +1,7 @@
 //! Simulated clients. Each sends the requests of one route, over keep-alive connections.
 
 mod hang_up;
+mod idempotency;
 mod pacing;
 mod slow_head;
 
@@ -17,6 +18,7 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+pub use self::idempotency::Renewal;
 use super::api_keys::{self, FLOOD_TENANTS};
 use super::bodies::{self, Body, content, has_body};
 use super::deadlines;
@@ -44,10 +46,6 @@ use crate::setup::client::{Input, Replay, ResponsePlan, ResponseTime, Spread};
 /// Longer than any deadline of a node, so a request without a response by then will never get one. The
 /// time of a logged response comes on top.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Problem types after which a request with an `Idempotency-Key` is sent again.
-const NOT_FINAL: [&str; 4] =
-    ["request-under-way", "idempotency-undecided", "stale-view", "incomplete-configuration"];
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a client requests, how often, and how it behaves.
 #[derive(Clone)]
@@ -70,6 +68,8 @@ pub struct Behaviour {
     pub protocol: Protocol,
     /// Whether the route supports `Idempotency-Key`.
     pub is_idempotency_route: bool,
+    /// `None`: its retries repeat the credential.
+    pub renewal: Option<Renewal>,
     pub kind: Kind,
     /// The number of tenants that it sends for.
     pub tenants: u64,
@@ -135,12 +135,15 @@ pub async fn run_all(shared: Shared, mut new_clients: mpsc::Receiver<NewClient>)
     }
 
     let mut clients = JoinSet::new();
+    let mut started = 0;
     while let Some(NewClient { shared, host, behaviour }) = new_clients.recv().await {
         let idle = match &shared.load_balancer {
             Some(balancer) if behaviour.spread == Spread::Balanced => balancer.idle.clone(),
             _ => IdleConnections::default(),
         };
+        started += 1;
         let client = Client {
+            number: started,
             shared,
             behaviour,
             host,
@@ -173,6 +176,8 @@ fn violated_quotas(body: &Bytes) -> Vec<String> {
 }
 
 struct Client {
+    /// Unique in the run.
+    number: u64,
     shared: Shared,
     behaviour: Behaviour,
     host: HostNumber,
@@ -283,9 +288,6 @@ impl Client {
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
-        if self.behaviour.is_idempotency_route {
-            request = request.header("idempotency-key", number);
-        }
         if *kind != Kind::HangsUp
             && let Some(length) = bodies::content_length(number)
         {
@@ -320,6 +322,7 @@ impl Client {
             self.shared.recorder.observe_use(Service::IdentityProvider);
         }
 
+        let renewed_token = self.renewed_token(&tenant, &client, key);
         let target = self.draw_target(number);
         let logged = self.logged_time(sent);
         let recorded = event::Request {
@@ -339,6 +342,9 @@ impl Client {
         let script = self.script(number, logged);
         let call = script.as_deref().and_then(Script::call);
         let mut request = self.head(&target, number, token, call);
+        if self.behaviour.is_idempotency_route {
+            request.headers_mut().insert("idempotency-key", self.idempotency_key(number, sent));
+        }
         if let Some(timeout_ms) = self.deadline_ms(number) {
             deadlines::add(&mut request, number, timeout_ms);
         }
@@ -359,7 +365,7 @@ impl Client {
                 request.clone().map(|()| body)
             };
             if self.behaviour.is_idempotency_route && *spread != Spread::Balanced {
-                self.send_until_final(node, number, with_body).await
+                self.send_until_final(node, number, with_body, renewed_token.as_deref()).await
             } else {
                 self.response(node, number, with_body()).await
             }
@@ -417,34 +423,6 @@ impl Client {
             Some(body) => body.bytes,
             None => bodies::scripted_content(number, &script),
         }
-    }
-
-    /// Sends the same request to two nodes at once, and retries until one returns a final result.
-    async fn send_until_final(
-        &self,
-        node: HostNumber,
-        number: RequestNumber,
-        request: impl Fn() -> Request<Body>,
-    ) -> Result<RequestEnd, bool> {
-        let nodes = self.shared.nodes();
-        let first = nodes.iter().position(|other| *other == node).unwrap_or(0);
-        let node_at = |turn: usize| nodes[(first + turn) % nodes.len()];
-        let is_final = |end: &Result<RequestEnd, bool>| match end {
-            Ok(RequestEnd::Responded { why, .. }) => !NOT_FINAL.contains(&why.as_str()),
-            _ => false,
-        };
-
-        for turn in 1.. {
-            let one = node_at(turn - 1);
-            let other = node_at(turn);
-            let (one, other) =
-                tokio::join!(self.response(one, number, request()), self.response(other, number, request()));
-            if let Some(end) = [one, other].into_iter().find(is_final) {
-                return end;
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        unreachable!("the loop has no other end")
     }
 
     /// The error tells whether the failed connection had served a request before.

@@ -67,6 +67,7 @@ impl SimulatedCluster {
             address: None,
             replay: None,
             inputs: Vec::new(),
+            renews_credential: false,
         });
 
         let stop = Arc::new(AtomicBool::new(false));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::SimulatedCluster;
-use super::clients::{self, Behaviour, Kind, NewClient, Shared};
+use super::clients::{self, Behaviour, Kind, NewClient, Renewal, Shared};
 use super::upstream::{self, Upstream};
 use crate::history::endpoint_sets::RING_SIZE;
 use crate::machine::addresses::{
@@ -124,6 +124,7 @@ impl SimulatedCluster {
             spread: client.spread,
             protocol: client.protocol,
             is_idempotency_route: route.idempotency_keys.is_some(),
+            renewal: Renewal::of(client, route),
             kind: Kind::Normal,
             tenants: client.tenants,
             responses: client.responses.clone(),

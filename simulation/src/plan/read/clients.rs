@@ -9,10 +9,12 @@ use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
 use crate::revision;
 use crate::revision::expressions::is_word;
-use crate::setup::client::{ADDRESS_MAX, ClientPlan, Input, Replay, ResponsePlan, Spread, is_client_name};
+use crate::setup::client::{
+    ADDRESS_MAX, ClientPlan, Input, RETRY_CREDENTIALS, Replay, ResponsePlan, Spread, is_client_name,
+};
 use crate::setup::{BalancerPlan, Setup};
 
-const CLIENT_FIELDS: [&str; 17] = [
+const CLIENT_FIELDS: [&str; 18] = [
     "route",
     "tenant",
     "client",
@@ -30,6 +32,7 @@ const CLIENT_FIELDS: [&str; 17] = [
     "address",
     "replay",
     "inputs",
+    "retry_credential",
 ];
 /// Clients send at whole milliseconds, several requests at once if necessary.
 const PER_S_MAX: u64 = 10_000;
@@ -95,6 +98,9 @@ pub(super) fn client(
         let items = entry.items(diagnostics, Input::PER_CLIENT_MAX);
         Some(items.iter().filter_map(|item| input(item, diagnostics)).collect())
     });
+    let renews_credential = fields.or(diagnostics, "retry_credential", false, |diagnostics, entry| {
+        entry.word(diagnostics, &RETRY_CREDENTIALS)
+    });
 
     let method = fields.optional("method");
     let route = route?;
@@ -135,6 +141,7 @@ pub(super) fn client(
         address,
         replay,
         inputs,
+        renews_credential,
     })
 }
 

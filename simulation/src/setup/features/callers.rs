@@ -73,6 +73,21 @@ fn has_no_queue(revision: &Revision, route: &Route) -> bool {
     quotas.all(|quota| quota.kind() != QuotaKind::Concurrency && quota.wait.is_none())
 }
 
+/// Three tenants pay with the same keys, and renew their tokens between retries. A guest does so on a public
+/// copy of the route.
+pub fn add_renewed_credentials(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    let takes_keys = |client: &&ClientPlan| {
+        draft.first().route(&client.route).is_some_and(|route| route.idempotency_keys.is_some())
+    };
+    let client = draft.setup.clients.iter().find(takes_keys)?.clone();
+    draft.copy_route(&client.route, "checkout", "", |route| route.access = Access::Public)?;
+
+    let payer = ClientPlan { renews_credential: true, rate: every(*random.pick(&[110, 350])), ..client };
+    draft.add_client(ClientPlan { route: "checkout".to_owned(), token: Token::None, ..payer.clone() });
+    draft.add_client(ClientPlan { tenant: "payer".to_owned(), client: None, tenants: 3, ..payer });
+    Some(())
+}
+
 pub fn add_tenants(draft: &mut Draft, random: &mut Random) -> Option<()> {
     let client = draft.copy_client(random);
     let tenants = *random.pick(&[2, 7, 40]);
