@@ -1,5 +1,6 @@
 //! `route_defaults`, and templates in headers and rewrites.
 
+use quorumgate_config::diagnostic::Severity;
 use quorumgate_config::diff::differences;
 use quorumgate_config::export::to_yaml;
 use quorumgate_config::gateway::{GatewayConfiguration, parse};
@@ -131,7 +132,7 @@ fn each_problem_is_reported_once_with_its_remedy() {
 }
 
 #[test]
-fn default_request_headers_that_reach_a_provider_cause_a_warning() {
+fn default_request_headers_that_reach_a_provider_are_unsafe() {
     let base = "upstreams: {a: {endpoints: 'http://a'}, \
         paid: {endpoints: 'https://b', credential: {file: key}}}\n\
         models: {m: {max_input_tokens: 1000, max_output_tokens: 100}}\n\
@@ -147,9 +148,14 @@ fn default_request_headers_that_reach_a_provider_cause_a_warning() {
     ] {
         let text =
             format!("{base}\nroutes: [{{name: r, match: {{path: /}}, access: {{api_keys: true}}, {keys}}}]");
-        let warnings = parse(&text).expect(keys).warnings;
-        let warning = warnings.iter().find(|warning| warning.found.contains("`route_defaults`"));
-        assert_eq!(warning.and_then(|warning| warning.found.rsplit(": ").next()), expected, "{keys}");
+        let checked = parse(&text).expect(keys);
+        let finding = checked.warnings.iter().find(|finding| finding.severity == Severity::Unsafe);
+        assert_eq!(finding.and_then(|finding| finding.found.rsplit(": ").next()), expected, "{keys}");
+
+        // An export can be applied, because it spells out what the provider gets.
+        let exported = parse(&to_yaml(&checked.value)).expect(keys);
+        assert_eq!(exported.value, checked.value, "{keys}");
+        assert!(exported.warnings.iter().all(|finding| finding.severity != Severity::Unsafe), "{keys}");
     }
 }
 

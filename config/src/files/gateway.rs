@@ -15,6 +15,7 @@ use crate::ids::RouteName;
 use crate::reader::{ConfigValue, Diagnostics};
 use crate::{alias, configuration, lint, quorum_loss, variables, yaml};
 
+pub(crate) use self::inheritance::describe_provider;
 pub use crate::check::passthrough::newly_passed_through;
 pub use crate::configuration::GatewayConfiguration;
 

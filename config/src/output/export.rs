@@ -16,6 +16,7 @@ use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
 use crate::cost::Cost;
 use crate::expressions::Rule;
+use crate::gateway::describe_provider;
 use crate::period::PeriodKind;
 use crate::printable;
 use crate::quota::{LimitValue, OnQuorumLoss};
@@ -105,7 +106,16 @@ pub fn route_setting(route: &Route, key: &str) -> Option<String> {
 fn without_implied_values(configuration: &GatewayConfiguration) -> GatewayConfiguration {
     let mut copy = configuration.clone();
     if let Some(defaults) = &configuration.route_defaults {
-        copy.routes.iter_mut().for_each(|route| defaults.remove_from(route));
+        let sends_headers =
+            !defaults.headers.request.set.is_empty() || !defaults.headers.request.add.is_empty();
+        let upstreams = Vec::from_iter(configuration.upstreams.iter().map(Section::partial));
+        for (route, original) in copy.routes.iter_mut().zip(&configuration.routes) {
+            defaults.remove_from(route);
+            // A file must spell out the request headers that a provider gets.
+            if sends_headers && describe_provider(&original.partial(), &upstreams).is_some() {
+                route.headers.request = original.headers.request.clone();
+            }
+        }
     }
     for charge in copy.routes.iter_mut().flat_map(|route| &mut route.charges) {
         let unit = configuration.quota(charge.quota.as_str()).map(|quota| quota.unit);

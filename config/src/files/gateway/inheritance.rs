@@ -80,10 +80,10 @@ fn remove_unknown_quotas(
     }
 }
 
-/// Warns if a route would inherit request headers and send them to what is probably a third party.
+/// Reports a route that would inherit request headers and send them to what is probably a third party.
 ///
-/// The headers are still sent, because the upstream may be an internal service that requires them. `route`
-/// has only its own edits.
+/// Its author must decide, because the upstream may be an internal service that requires them. `route` has
+/// only its own edits.
 fn check_provider_headers(
     route: &Partial<Route>,
     defaults: &Edits,
@@ -111,11 +111,11 @@ fn check_provider_headers(
         "to withhold them, give the route `headers: {{request: {{remove: [{names}]}}}}`; to send them, \
          set them on the route itself"
     );
-    findings.warning(&path.key("headers"), sentence, &help);
+    findings.unsafe_setting(&path.key("headers"), sentence, &help);
 }
 
-/// The probable third party among the route's upstreams, as a warning names it.
-fn describe_provider(route: &Partial<Route>, upstreams: &[Partial<Upstream>]) -> Option<String> {
+/// The probable third party among the route's upstreams, as a diagnostic names it.
+pub(crate) fn describe_provider(route: &Partial<Route>, upstreams: &[Partial<Upstream>]) -> Option<String> {
     let action = route.action.as_ref().filter(|action| action.upstreams().next().is_some())?;
     if route.meter.iter().flatten().any(|meter| meter.is_llm()) {
         return Some("an LLM provider".to_owned());
