@@ -10,6 +10,7 @@ use std::str::FromStr;
 use cluster::raft::LOG_TARGET;
 use config::diagnostic::{Diagnostic, Parsed, Severity};
 use config::node::{LogFile, NodeFile};
+use config::suppression::Suppressions;
 use gateway_io::log_queue::{self, QueuedStderr};
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::note;
@@ -141,9 +142,15 @@ pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, C
     Ok(checked.value)
 }
 
-/// Parses a node configuration with the environment variables and the memory limit of this process.
+/// Parses a node configuration with the environment variables and the memory limit of this process. An
+/// unsafe setting is an error, unless a comment suppresses it.
 pub fn parse_node_file(text: &str, folder: &Path) -> Parsed<NodeFile> {
-    config::node::parse_for_process(text, folder, &|name| std::env::var(name).ok(), cgroup::memory_limit())
+    let environment = |name: &str| std::env::var(name).ok();
+    let mut checked = config::node::parse_for_process(text, folder, &environment, cgroup::memory_limit())?;
+
+    let unsafe_settings = checked.warnings.extract_if(.., |it| it.severity == Severity::Unsafe).collect();
+    let errors = Suppressions::read(text, &[]).apply(unsafe_settings);
+    if errors.is_empty() { Ok(checked) } else { Err(errors) }
 }
 
 /// Validates `log.filter`, which only the logger can parse.
@@ -202,6 +209,18 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
+
+    #[test]
+    fn an_unsafe_node_file_is_rejected_unless_a_comment_accepts_it() {
+        let text = "name: a\ndata: d\ncluster: {listen: '127.0.0.1:2', plaintext: true}\n\
+                    http: {listen: '0.0.0.0:80'}\nhttps: {listen: '0.0.0.0:443', client_ca: ca.pem}\n";
+
+        let errors = parse_node_file(text, Path::new("/")).expect_err("the plaintext port serves routes");
+
+        let (_, id) = errors[0].found.split_once("[ID ").expect("it has an ID");
+        let accepted = format!("# suppress-warning: {}\n{text}", &id[..16]);
+        assert_eq!(parse_node_file(&accepted, Path::new("/")).expect("it is accepted").warnings, []);
+    }
 
     /// Captures log output.
     #[derive(Clone, Default)]

@@ -92,6 +92,8 @@ pub struct Caller {
     pub port_field: HeaderValue,
     /// Set if it connected to the quota service: the tokens that its calls need.
     pub quota_service: Option<Arc<ServiceTokens>>,
+    /// Whether its listener serves no routes.
+    pub is_acme_only: bool,
     /// Set when its HTTP/1.1 connection is closed because it does not read a response.
     pub has_stopped_reading: AtomicBool,
 }
@@ -114,6 +116,7 @@ impl Caller {
             address_field: field.expect("an address is a field value"),
             port_field: HeaderValue::from(port),
             quota_service: None,
+            is_acme_only: false,
             has_stopped_reading: AtomicBool::new(false),
         }
     }

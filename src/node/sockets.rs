@@ -142,8 +142,9 @@ impl ClientPorts {
             let port_settings = PortSettings { name: Some(name.clone()), tls, ..plain.clone() };
             (format!("listeners.{name}"), Some(listener.listen), port_settings)
         });
+        let http = PortSettings { is_acme_only: file.http.is_acme_only(), ..plain.clone() };
         let built_in = [
-            ("http".to_owned(), file.http.listen, plain.clone()),
+            ("http".to_owned(), file.http.listen, http),
             ("https".to_owned(), file.https.as_ref().map(|https| https.listen), secure.clone()),
             ("quota_service".to_owned(), file.quota_service.as_ref().map(|service| service.listen), service),
         ];

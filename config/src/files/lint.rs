@@ -11,6 +11,7 @@ mod claims;
 mod combinations;
 mod literals;
 mod model_routing;
+mod plaintext_listeners;
 mod pricing;
 mod quorum_loss;
 mod tcp_routes;
@@ -44,6 +45,7 @@ pub(crate) fn node(tree: &Node, file: &NodeFile) -> Vec<Diagnostic> {
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::NODE, &mut findings);
     combinations::check_log(file, &mut findings);
+    plaintext_listeners::check(tree, file, &mut findings);
     trusted_proxies::check(&file.http, &mut findings);
     [findings.finish(), combinations::alert_warnings(file)].concat()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use config::gateway::{GatewayConfiguration, newly_passed_through};
-use config::node::{ClientCertificate, NodeFile};
+use config::node::{HttpsFile, NodeFile};
 use config::tcp_route::TcpRoute;
 
 /// Per kind of warning.
@@ -18,9 +18,7 @@ impl PassthroughCaveats {
         const PLAINTEXT: &str = "serves plaintext HTTP, so the route gets no connections there";
         const MUTUAL: &str = "requires client certificates, but the route's clients need none";
 
-        let requires_certificates = file.https.as_ref().is_some_and(|https| {
-            https.client_ca.is_some() && https.client_certificate == ClientCertificate::Required
-        });
+        let requires_certificates = file.https.as_ref().is_some_and(HttpsFile::requires_client_certificates);
         let mut caveats = BTreeMap::new();
         if requires_certificates {
             caveats.insert("https".to_owned(), MUTUAL);

@@ -148,8 +148,9 @@ problem_types! {
     }
     MisdirectedRequest("misdirected-request", MISDIRECTED_REQUEST, Unavailable) {
         title: "Misdirected request",
-        cause: "The host has other certificates than the TLS server name, or a TCP route, or the listener was removed.",
-        remedy: "Retry on a new connection.",
+        cause: "The host has other certificates than the TLS server name, or a TCP route, or the listener \
+            was removed or serves no routes.",
+        remedy: "Retry on a new connection. If the node has `http.serves_routes: false`, use HTTPS.",
     }
     ClientCertificate("client-certificate", FORBIDDEN, PermissionDenied) {
         title: "Client certificate required",

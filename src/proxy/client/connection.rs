@@ -85,6 +85,8 @@ pub struct PortSettings {
     pub stopping: Arc<AtomicBool>,
     /// Set on the port of the quota service.
     pub quota_service: Option<Arc<ServiceTokens>>,
+    /// Whether the port serves no routes.
+    pub is_acme_only: bool,
 }
 
 impl PortSettings {
@@ -261,6 +263,7 @@ async fn open(
     let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
     caller.listen_address = entrance.address;
     caller.named_listener = entrance.name;
+    caller.is_acme_only = entrance.is_acme_only;
     if entrance.quota_service.is_some() {
         // The quota service authenticates each call before it uses the forwarding headers.
         caller.is_trusted = true;

@@ -39,6 +39,9 @@ fn serve_for(
     path: &str,
     exchange: &mut Exchange,
 ) -> Result<Option<Box<Response<Bytes>>>, Rejection> {
+    if received.arrival().caller.is_acme_only {
+        return Ok(None);
+    }
     let is_preflight = received.preflight().is_some();
     if !is_preflight && !matches!(*received.method(), Method::GET | Method::HEAD) {
         return Ok(None);

@@ -28,8 +28,13 @@ pub(super) async fn route(
     if let Some(response) = acme_challenge::response(&gateway.services, &received) {
         return Ok(Break(response));
     }
+    if received.arrival().caller.is_acme_only {
+        return Err(Rejection::Misdirected { why: "this port serves only ACME challenges" });
+    }
     if login::may_be_endpoint(&received) {
-        check_address(gateway, exchange, address)?;
+        if let Some(lists) = top_level_lists(gateway, exchange) {
+            lists.check_request(&received)?;
+        }
         let cohort = exchange.cohort.as_ref();
         let response = Box::pin(login::handle_endpoint(&gateway.services, &received, cohort)).await?;
         if let Some(response) = response {

@@ -1,7 +1,14 @@
 {{/* The node file. Takes the root context and the role: `voter` or `non-voter`. */}}
 {{- define "quorumgate.nodeFile" -}}
 {{- $ := first . -}}
-{{- mergeOverwrite (include "quorumgate.nodeDefaults" . | fromYaml) (deepCopy $.Values.node) | toYaml -}}
+{{- $file := mergeOverwrite (include "quorumgate.nodeDefaults" . | fromYaml) (deepCopy $.Values.node) -}}
+{{- $needsCertificate := and ($file.https).client_ca (ne (($file.https).client_certificate | toString | lower) "optional") -}}
+{{- /* Versions before 0.7 reject this key. */ -}}
+{{- $knowsKey := not (regexMatch "^v?0\\.[0-6]\\." (toString $.Values.image.tag)) -}}
+{{- if and $needsCertificate $knowsKey ($file.http).listen (not (hasKey $file.http "serves_routes")) -}}
+{{- fail "node.https requires client certificates, which the HTTP port does not. Set node.http.serves_routes to false or true." -}}
+{{- end -}}
+{{- toYaml $file -}}
 {{- end }}
 
 {{- define "quorumgate.nodeDefaults" -}}

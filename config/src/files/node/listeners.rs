@@ -20,19 +20,31 @@ section! {
     pub struct HttpFile {
         /// The listen address for plaintext clients.
         listen: Option<SocketAddr> = text(parse_socket).optional("none"),
+        /// Whether `listen` serves routes. With `false`, it responds only to ACME challenges. Required if
+        /// `https` requires client certificates, because the clients of this port have none.
+        serves_routes: Option<bool> = Boolean.optional("`true`"),
         /// Number of data-plane threads.
         workers: Option<u16> = Number(1..=1_024).optional("one per core"),
-        /// Networks of proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted. Other clients' are
+        /// Networks of proxies whose `trusted_headers` are trusted. Other peers' forwarding headers are
         /// replaced.
         trusted_proxies: Vec<IpNet> = texts(text(parse_network), 256).or_empty("none"),
-        /// The forwarding headers that the trusted proxies set themselves. Any other is removed, because it
-        /// is the client's.
+        /// The forwarding headers that the trusted proxies set themselves. Any other may be the client's, so
+        /// it is removed, or replaced with the gateway's own value.
         trusted_headers: Option<Vec<String>> = texts(text(parse_forwarding_header), 32)
-            .optional("all, but ext_authz services get no `x-forwarded-client-cert`"),
+            .optional("`x-forwarded-for` and `x-forwarded-proto`"),
         /// Load balancers that start every connection, on any port, with a PROXY protocol header (version 1
         /// or 2).
         proxy_protocol_from as "proxy_protocol": Vec<IpNet> =
             section::<ProxyProtocol>().then(|proxy_protocol| proxy_protocol.from).or_empty("none"),
+    }
+}
+
+impl HttpFile {
+    /// The headers that every common load balancer overwrites or appends to.
+    pub const TRUSTED_HEADERS_DEFAULT: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];
+
+    pub fn is_acme_only(&self) -> bool {
+        self.serves_routes == Some(false)
     }
 }
 
@@ -74,6 +86,12 @@ section! {
         /// The minimum TLS version.
         min_version: TlsVersion =
             Words(&[("tls1.2", TlsVersion::Tls12), ("tls1.3", TlsVersion::Tls13)]).or("tls1.2"),
+    }
+}
+
+impl HttpsFile {
+    pub fn requires_client_certificates(&self) -> bool {
+        self.client_ca.is_some() && self.client_certificate == ClientCertificate::Required
     }
 }
 

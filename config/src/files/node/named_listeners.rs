@@ -84,7 +84,8 @@ fn is_same_port(a: SocketAddr, b: SocketAddr) -> bool {
 impl NodeFile {
     /// The names that `match.listeners` can match on this node.
     pub fn listener_names(&self) -> impl Iterator<Item = &str> {
-        let is_configured = [self.http.listen.is_some(), self.https.is_some(), self.quota_service.is_some()];
+        let has_http = self.http.listen.is_some() && !self.http.is_acme_only();
+        let is_configured = [has_http, self.https.is_some(), self.quota_service.is_some()];
         let built_in = ListenerName::BUILT_IN
             .into_iter()
             .zip(is_configured)

@@ -52,3 +52,14 @@ async fn a_page_can_read_a_rejection_that_precedes_routing() {
         assert_eq!(head.contains("access-control-allow-origin: https://shop.example"), is_readable, "{head}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_port_without_routes_rejects_a_request_that_a_route_matches() {
+    let rule = public_route("match: {path: /v1}, upstream: blue");
+    let port = PortSettings { is_acme_only: true, ..PortSettings::default() };
+    let mut client = Client::connect_at(|_, _| UpstreamAction::Respond(OK), rule, port).await;
+
+    let (head, _) = client.request(GET).await;
+
+    assert!(head.starts_with("http/1.1 421") && client.seen().is_empty(), "{head}");
+}
