@@ -58,7 +58,7 @@ use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
 use crate::policy::direct::{Direct, Fallback};
-use crate::policy::expressions::{Programs, RouteExpressions, with_effective_upgrades};
+use crate::policy::expressions::{Programs, RouteExpressions, caller_facts, with_effective_upgrades};
 use crate::policy::flags::FlagsRule;
 use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
@@ -170,7 +170,7 @@ pub fn compile(
         rules: &quotas,
         flags: document.flags.iter().map(|flag| (flag.name.clone(), Arc::new(flag.clone()))).collect(),
         header_names: Arc::new(lookalikes::shared_names(document)),
-        trusted: TrustedHeaders::of(document),
+        trusted: TrustedHeaders::of(document, &programs),
         contracts: contract_rule::serve_all(source, &mut problems),
         cached_upstreams: document.cached_upstreams(),
         usage: OnceCell::new(),
@@ -520,8 +520,10 @@ impl Compiler<'_> {
         let mut rule = MirrorRule::new(mirror.clone(), self.upstream(&mirror.upstream)?, self.source.secret);
 
         // The copy is made after the route has set its own headers.
+        let facts = caller_facts(&self.source.document, route, &mirror.upstream, self.programs);
         let is_set = |name: &String| {
             route.headers.request.set.contains_key(name)
+                || facts.iter().any(|fact| fact.header == name)
                 || identity_headers(route).any(|own| own == name)
                 || route.access.headers_from_service(&self.source.document.issuers).contains(name)
         };

@@ -4,7 +4,6 @@
 //! `/TEAM`. The section `teams` of the active configuration grants it more. Only what a change adds, modifies
 //! or removes is checked, so whatever an owner has set up stays valid.
 
-mod caller_facts;
 mod default_expressions;
 mod default_headers;
 mod overlap;
@@ -106,11 +105,6 @@ pub enum Violation {
          header {header:?} exactly as they do, or not at all."
     )]
     IdentityHeader { route: RouteName, upstream: UpstreamName, header: String },
-    #[error(
-        "Another route tells upstream \"{upstream}\" about its caller in the header {header:?}. Route \
-         \"{route}\" must fill that header from the same value, or list it in `headers.request.remove`."
-    )]
-    CallerFact { route: RouteName, upstream: UpstreamName, header: String },
     #[error(
         "Route \"{route}\" must keep the quota \"{quota}\" of `route_defaults`. Add it to the route's \
          `quotas`. An owner can lift this with teams.{team}.quotas."
@@ -247,7 +241,6 @@ impl Scope {
         references::check_upstreams(self, &before, &after)?;
         references::check_routes(self, &routes, &after.foreign)?;
         references::check_identity_headers(&before, &after)?;
-        caller_facts::check(&before, &after, &routes)?;
 
         // It must keep the protections that an owner has set up, and take no requests from other routes.
         for replaced in changed(&after.routes, &before.routes) {

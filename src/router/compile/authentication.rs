@@ -76,9 +76,15 @@ impl Compiler<'_> {
     fn auth_service(&self, route: &Route, settings: &ForwardAuth) -> Result<ForwardAuthRule, RouteError> {
         let name = &settings.upstream;
         let upstream = self.upstreams.get(name).ok_or_else(|| RouteError::undefined("upstream", name))?;
+
+        // The route's own value replaces the client's before the removal.
+        let is_replaced = |header: &String| {
+            self.trusted.is_only_computed(name, header)
+                && (settings.headers.contains_key(header) || route.headers.request.set.contains_key(header))
+        };
         ForwardAuthRule::compile(settings, Arc::clone(upstream))?
             .with_edits_of(route)?
-            .removing(self.trusted.by(name))
+            .removing(self.trusted.by(name).filter(|header| !is_replaced(header)))
     }
 
     /// Compiles a route with its contract and with [`RouteRule::anonymous`].

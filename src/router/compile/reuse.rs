@@ -35,7 +35,7 @@ impl<'a> Reusable<'a> {
             last,
             compiler,
             routes: before.routes.iter().zip(&last.rules).map(|pair| (&pair.0.name, pair)).collect(),
-            trusted: TrustedHeaders::of(before),
+            trusted: TrustedHeaders::of(before, compiler.programs),
         })
     }
 
@@ -66,7 +66,7 @@ impl<'a> Reusable<'a> {
 
     fn has_same_upstream(&self, name: &UpstreamName) -> bool {
         self.last.upstreams.get(name).map(Arc::as_ptr) == self.compiler.upstreams.get(name).map(Arc::as_ptr)
-            && self.trusted.by(name).eq(self.compiler.trusted.by(name))
+            && self.trusted.is_same_for(&self.compiler.trusted, name)
     }
 
     /// A route depends on whether the configuration or the node file defines its listener, but not on the

@@ -47,7 +47,8 @@ use message::rejection::{Rejection, RuleResponse};
 use self::attributes::AttributeSources;
 pub use self::attributes::Attributes;
 pub use self::evaluation::{ComputedValues, Evaluation};
-pub use self::facts::caller_facts;
+pub(crate) use self::facts::auth_services;
+pub use self::facts::{CallerFact, caller_facts};
 pub use self::programs::{InvalidExpression, Programs};
 use self::quotas::QuotaExpressions;
 pub use self::response::RetainedRequest;
@@ -122,7 +123,8 @@ impl RouteExpressions {
     /// # Errors
     /// An expression is invalid.
     pub fn of_route(document: &GatewayConfiguration, route: &Route) -> Result<Option<Self>, RouteError> {
-        Self::compile(document, route, &Programs::compile(route.expressions()), &TrustedHeaders::of(document))
+        let programs = Programs::compile(route.expressions());
+        Self::compile(document, route, &programs, &TrustedHeaders::of(document, &programs))
     }
 
     pub(crate) fn compile(

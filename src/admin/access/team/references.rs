@@ -4,12 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use config::access::{BasicAccess, ForwardAuth, IdentityPart};
+use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
+use config::headers::EditValue;
 use config::identity::SecretSource;
 use config::ids::{EndpointSetName, RouteName, UpstreamName};
 use config::route::Route;
+use config::template::HeaderTemplate;
 use config::upstream::{Endpoint, Upstream};
 use message::header_effect::is_same_header;
+use router::policy::expressions::{CallerFact, Programs, caller_facts};
 
 use super::overlap::host_covers;
 use super::{Scope, Split, Violation};
@@ -216,6 +220,14 @@ pub enum Origin<'a> {
     Credential(&'a IdentityPart, Option<&'a BasicAccess>),
     /// The service's upstream, and the `path` or `context` that selects its policy.
     ForwardAuth(&'a UpstreamName, &'a str, &'a BTreeMap<String, String>),
+    /// A template that is filled from the caller.
+    Computed {
+        value: &'a EditValue,
+        expressions: Vec<&'a ExpressionSource>,
+        users: Option<&'a BasicAccess>,
+        /// The route's declared identity headers, if one of the expressions reads a header.
+        verified: Vec<(&'a String, Origin<'a>)>,
+    },
 }
 
 pub fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
@@ -231,12 +243,36 @@ fn copied_headers(service: &ForwardAuth) -> impl Iterator<Item = (&String, Origi
 }
 
 /// The [`identity_headers`], and those that the service of the route's issuer supplies.
-pub fn trusted_headers<'c>(
+fn declared_headers<'c>(
     route: &'c Route,
     foreign: &'c GatewayConfiguration,
 ) -> impl Iterator<Item = (&'c String, Origin<'c>)> {
     let service = route.access.issuer_service(&foreign.issuers).map(|(_, service)| service);
     identity_headers(route).chain(service.into_iter().flat_map(copied_headers))
+}
+
+/// The [`declared_headers`], and the route's `facts` for one service.
+fn trusted_headers<'c>(
+    route: &'c Route,
+    foreign: &'c GatewayConfiguration,
+    facts: &[CallerFact<'c>],
+) -> Vec<(&'c String, Origin<'c>)> {
+    let mut headers = Vec::from_iter(declared_headers(route, foreign));
+    for fact in facts {
+        let names = fact.value.templates().flat_map(HeaderTemplate::names);
+        let origin = Origin::Computed {
+            value: fact.value,
+            expressions: names.filter_map(|name| route.values.get(name)).collect(),
+            users: route.access.credentials().and_then(|access| access.basic_auth.as_deref()),
+            verified: if fact.reads_headers {
+                declared_headers(route, foreign).collect()
+            } else {
+                Vec::new()
+            },
+        };
+        headers.push((fact.header, origin));
+    }
+    headers
 }
 
 /// The gateway strips an identity header from all requests to a service, and the service trusts it. So on a
@@ -263,7 +299,9 @@ pub fn check_identity_headers(before: &Split, after: &Split) -> Result<(), Viola
 
 /// The team's routes that use a header differently than the foreign routes to the same foreign service do.
 fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)> {
-    let trusted_by = trusted_headers_by_upstream(&split.foreign);
+    let programs =
+        Programs::compile(split.routes.iter().chain(&split.foreign.routes).flat_map(Route::expressions));
+    let trusted_by = trusted_headers_by_upstream(&split.foreign, &programs);
 
     // Upstreams that have an address in common reach the same service.
     let mut foreign_at: BTreeMap<Address, Vec<&UpstreamName>> = BTreeMap::new();
@@ -287,11 +325,18 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
             };
 
             let trusted = || others.iter().flat_map(|other| &trusted_by[other]);
-            let introduced = trusted_headers(route, &split.foreign)
+            let facts = caller_facts(&split.foreign, route, upstream, &programs);
+            let introduced = trusted_headers(route, &split.foreign, &facts)
+                .into_iter()
                 .filter(|header| !trusted().any(|known| known == header));
+
             let edits = &route.headers.request;
-            let constants = edits.set.keys().chain(edits.add.keys());
-            let forged = constants.filter(|name| trusted().any(|(known, _)| is_same_header(known, name)));
+            let service = route.forward_auth.iter().filter(|service| service.upstream == *upstream);
+            let written = edits.set.iter().chain(&edits.add).chain(service.flat_map(|it| &it.headers));
+            let forged = written
+                .filter(|&edit| facts.iter().all(|fact| (fact.header, fact.value) != edit))
+                .map(|(name, _)| name)
+                .filter(|name| trusted().any(|(known, _)| is_same_header(known, name)));
 
             let headers = introduced.map(|(name, _)| name).chain(forged);
             conflicts.extend(headers.map(|header| (&route.name, upstream, header)));
@@ -301,14 +346,15 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
 }
 
 /// The distinct [`trusted_headers`] of the routes to each upstream. An upstream without routes has no entry.
-fn trusted_headers_by_upstream(
-    foreign: &GatewayConfiguration,
-) -> BTreeMap<&UpstreamName, Vec<(&String, Origin<'_>)>> {
+fn trusted_headers_by_upstream<'c>(
+    foreign: &'c GatewayConfiguration,
+    programs: &Programs,
+) -> BTreeMap<&'c UpstreamName, Vec<(&'c String, Origin<'c>)>> {
     let mut by_upstream: BTreeMap<&UpstreamName, Vec<(&String, Origin<'_>)>> = BTreeMap::new();
     for route in &foreign.routes {
         for upstream in destinations(route, foreign) {
             let headers = by_upstream.entry(upstream).or_default();
-            for header in trusted_headers(route, foreign) {
+            for header in trusted_headers(route, foreign, &caller_facts(foreign, route, upstream, programs)) {
                 if !headers.contains(&header) {
                     headers.push(header);
                 }

@@ -234,9 +234,19 @@ fn a_team_cannot_forge_a_header_that_a_foreign_route_fills_from_its_caller() {
         ("upstream: shop, headers: {request: {set: {x-tenant: globex}}}".to_owned(), "\"x-tenant\""),
         (
             "upstream: shop, headers: {request: {remove: x-tenant, add: {x_tenant: a}}}".to_owned(),
+            "\"x_tenant\"",
+        ),
+        (
+            "upstream: pay, forward_auth: {upstream: shop, path: /a, headers: {x-tenant: a}}".to_owned(),
             "\"x-tenant\"",
         ),
-        ("upstream: shop".to_owned(), "\"x-tenant\""),
+        // The gateway removes the client's header.
+        ("upstream: shop".to_owned(), ""),
+        // It would remove this one on the foreign routes.
+        (
+            format!("upstream: shop, values: {{t: caller.tenant}}, {}", SETS.replace("x-tenant", "accept")),
+            "\"accept\"",
+        ),
     ] {
         let after = with_route(&active, &format!("match: {{path: /pay}}, access: {{issuers: main}}, {keys}"));
         assert_verdict(&active, &after, expected);

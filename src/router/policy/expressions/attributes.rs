@@ -75,8 +75,11 @@ impl AttributeSources {
         let unedited = Route { headers: Headers::default(), ..route.clone() };
         let read = headers.iter().map(String::as_str).collect();
         let is_removed = |name: &str| {
-            let upstreams = route.upstreams_with_models(&document.models);
-            upstreams.flat_map(|upstream| trusted.by(upstream)).any(|other| is_same_header(other, name))
+            let is_set = route.headers.request.set.keys().any(|own| is_same_header(own, name));
+            route.upstreams_with_models(&document.models).any(|upstream| {
+                let mut names = trusted.by(upstream).filter(|other| is_same_header(other, name));
+                names.any(|other| !(is_set && trusted.is_only_computed(upstream, other)))
+            })
         };
         let from_service = route.access.headers_from_service(&document.issuers);
         let decision_headers = DecisionHeaders::compile(&unedited, from_service, read, is_removed);

@@ -7,20 +7,16 @@ mod guards;
 mod spellings;
 mod visitors;
 
-use std::collections::BTreeMap;
-
 use config::access::CredentialLocation;
 use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position};
 use config::expressions::{ExpressionKey, ExpressionSource, Rules};
 use config::gateway::GatewayConfiguration;
-use config::ids::UpstreamName;
 use config::reader::nearest;
 use config::route::Route;
 use config::yaml;
 use expression::{CallerKind, CompileError, Expression};
 
-use super::{InvalidExpression, Programs, caller_facts};
-use crate::policy::trusted_headers::identity_headers;
+use super::{InvalidExpression, Programs};
 
 /// The invalid expressions of `document`, at their positions in its source `text`.
 pub fn errors(document: &GatewayConfiguration, programs: &Programs, text: &str) -> Vec<Diagnostic> {
@@ -119,8 +115,6 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             return warnings;
         }
     }
-
-    warnings.extend(forgeable_headers(document, programs));
     warnings
 }
 
@@ -211,46 +205,6 @@ fn hidden_credential(route: &Route, program: &Expression, path: &str) -> Option<
 
     let sentence = "Expressions cannot read the route's credential, so it is always missing here.";
     Some(Diagnostic::warning_at(path, sentence, "read `caller.client` or `caller.authenticated`"))
-}
-
-/// Warns if an upstream gets a fact about the caller in a header that a client can send through another
-/// route.
-fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
-    let mut trusted = BTreeMap::<&UpstreamName, BTreeMap<&String, &Route>>::new();
-    for route in document.routes.iter().filter(|route| !route.values.is_empty()) {
-        for header in caller_facts(document, route, programs) {
-            for upstream in route.upstreams() {
-                trusted.entry(upstream).or_default().entry(header).or_insert(route);
-            }
-        }
-    }
-
-    let mut warnings = Vec::new();
-    for (index, route) in document.routes.iter().enumerate() {
-        let edits = &route.headers.request;
-        for upstream in route.upstreams() {
-            let Some(headers) = trusted.get_mut(upstream) else { continue };
-            // One warning for each header is enough.
-            headers.retain(|&header, setter| {
-                let supplied =
-                    identity_headers(route).chain(route.access.headers_from_service(&document.issuers));
-                let mut replaced = edits.set.keys().chain(&edits.remove).chain(supplied);
-                if replaced.any(|name| name == header) {
-                    return true;
-                }
-
-                let sentence = format!(
-                    "A client can send its own {header} to upstream \"{upstream}\", which gets that header \
-                     from route \"{}\" as a fact about the caller.",
-                    setter.name
-                );
-                let help = format!("add `headers: {{request: {{remove: [{header}]}}}}` to `route_defaults`");
-                warnings.push(Diagnostic::warning_at(format!("routes[{index}]"), sentence, help));
-                false
-            });
-        }
-    }
-    warnings
 }
 
 #[cfg(test)]

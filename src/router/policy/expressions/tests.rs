@@ -301,8 +301,6 @@ fn an_expression_must_fit_its_route() {
 
 #[test]
 fn an_expression_that_misses_its_purpose_is_a_warning() {
-    let sends_plan = source(&[API_KEYS, INTO_HEADER, "values: {v: caller.?plan}"]);
-    let shared = sends_plan + "- {name: open, match: {path: /}, upstream: u, access: public}\n";
     for (text, expected) in [
         (source(&[API_KEYS, "require: {a: caller.plan == 'pro'}"]), ""),
         (source(&[API_KEYS, "require: {a: caller.plan == 'Pro'}"]), "did you mean `pro`?"),
@@ -312,8 +310,6 @@ fn an_expression_that_misses_its_purpose_is_a_warning() {
         (source(&["values: {v: request.path}"]), "No quota or template"),
         (source(&[API_KEYS, "require: {a: has(request.headers.authorization)}"]), "always missing"),
         (source(&["upgrades: websocket", "require: {a: has(request.json)}"]), "WebSocket"),
-        (shared.clone(), "can send its own x-v"),
-        (shared + "route_defaults: {headers: {request: {remove: [x-v]}}}", ""),
     ] {
         let document = parse(&text);
         let warnings = lint::warnings(&document, &Programs::compile(document.expressions()));
