@@ -96,9 +96,9 @@ fn a_route_with_a_service_accepts_ambiguous_paths_only_if_it_lists_them() {
 }
 
 #[test]
-fn trusted_proxies_need_a_list_of_the_headers_that_they_set() {
+fn trusted_headers_are_forwarding_headers_and_include_the_address() {
     for (headers, count) in [
-        ("", Some(1)),
+        ("", Some(0)),
         (", trusted_headers: [X-Forwarded-For, x-forwarded-client-cert]", Some(0)),
         (", trusted_headers: [x-forwarded-proto]", Some(1)),
         (", trusted_headers: [x-user]", None),

@@ -12,6 +12,11 @@ pub trait Inputs {
 
     fn address(&self) -> Option<IpAddr>;
 
+    /// The same request with each address that a proxy reports without being trusted to.
+    fn with_unverified_addresses(&self) -> Vec<Box<dyn Inputs + '_>> {
+        Vec::new()
+    }
+
     /// A capture of the route's path. A loop may request it many times.
     fn param(&self, name: &str) -> Option<Cow<'_, str>>;
 
@@ -75,7 +80,7 @@ pub struct Leniency {
 }
 
 /// Another interpretation of the request's path.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct OtherPath {
     pub path: String,
     /// The captures of the route in this path, by name.

@@ -15,12 +15,16 @@ use auth::PeerCertificate;
 use auth::service_tokens::ServiceTokens;
 use auth::tls::client_certificates::ConnectionVerifier;
 
+use crate::unlisted_headers::UnlistedHeaderLog;
+
 /// Which peers are proxies, as configured in the node file.
 #[derive(Debug, Default)]
 pub struct Proxies {
     trusted: Vec<IpNet>,
     announcing: Vec<IpNet>,
+    /// `None`: [`HttpFile::TRUSTED_HEADERS_DEFAULT`].
     trusted_headers: Option<Vec<String>>,
+    pub(crate) unlisted_headers: UnlistedHeaderLog,
 }
 
 impl Proxies {
@@ -29,6 +33,7 @@ impl Proxies {
             trusted: file.trusted_proxies.clone(),
             announcing: file.proxy_protocol_from.clone(),
             trusted_headers: file.trusted_headers.clone(),
+            unlisted_headers: UnlistedHeaderLog::default(),
         }
     }
 
@@ -37,9 +42,17 @@ impl Proxies {
         is_in(&self.trusted, address)
     }
 
-    /// Whether the trusted proxies set this header themselves. `None`: the node file has no such list.
-    pub(crate) fn sets_header(&self, name: &HeaderName) -> Option<bool> {
-        self.trusted_headers.as_ref().map(|names| names.iter().any(|listed| listed == name.as_str()))
+    /// Whether the node file has `trusted_proxies`.
+    pub(crate) fn has_trusted(&self) -> bool {
+        !self.trusted.is_empty()
+    }
+
+    /// Whether the trusted proxies set this header themselves.
+    fn sets_header(&self, name: &str) -> bool {
+        match &self.trusted_headers {
+            Some(names) => names.iter().any(|listed| listed == name),
+            None => HttpFile::TRUSTED_HEADERS_DEFAULT.contains(&name),
+        }
     }
 
     /// Whether connections of this peer begin with a PROXY header.
@@ -84,7 +97,7 @@ pub struct Caller {
     pub certificate: Option<PeerCertificate>,
     /// Which other hops are trusted.
     pub proxies: Arc<Proxies>,
-    /// Whether the peer's forwarding headers are trusted.
+    /// Whether the peer is a trusted proxy, or a caller of the quota service.
     pub is_trusted: bool,
     /// The peer's IP address as a header value.
     pub address_field: HeaderValue,
@@ -119,6 +132,14 @@ impl Caller {
             is_acme_only: false,
             has_stopped_reading: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the peer is trusted to have set this forwarding header itself.
+    pub(crate) fn is_trusted_with(&self, name: &HeaderName) -> bool {
+        // Every call of the quota service describes its request with these, whatever the node file lists.
+        let describes_call =
+            self.quota_service.is_some() && HttpFile::TRUSTED_HEADERS_DEFAULT.contains(&name.as_str());
+        self.is_trusted && (describes_call || self.proxies.sets_header(name.as_str()))
     }
 
     /// The name of the listener that it connected to.

@@ -42,6 +42,7 @@ pub mod request_id;
 mod set_cookie;
 pub mod stopwatch;
 pub mod trace_context;
+mod unlisted_headers;
 pub mod upgrade;
 pub mod upload;
 pub mod variables;

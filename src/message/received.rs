@@ -21,10 +21,9 @@ use http::{Method, Version};
 use hyper::ext::Protocol;
 use tokio::time::Instant;
 
+pub(crate) use self::validation::host_and_port;
 pub use self::validation::plain_length;
-use self::validation::{
-    check_expectation, check_method, check_names, check_values, declared_length, host, host_and_port,
-};
+use self::validation::{check_expectation, check_method, check_names, check_values, declared_length, host};
 use super::body::ClientBody;
 use super::caller::Caller;
 use super::grpc_web::GrpcWebCall;
@@ -61,6 +60,7 @@ struct Inner {
     /// `None`: the path is already normalized.
     spelled: Option<Box<NormalizedPath>>,
     address: IpAddr,
+    unverified_clients: Vec<IpAddr>,
     scheme: Scheme,
     arrival: Arrival,
     is_preflight: bool,
@@ -116,7 +116,12 @@ impl Received {
             parts.method = Method::GET;
         }
 
-        // A trusted proxy's `X-Request-Id` must be read before the header is removed.
+        // These two are read from headers that are then removed.
+        let unverified_clients = if present.has(HeaderSet::FORWARDING) {
+            forwarded::unverified_clients(&parts.headers, &arrival.caller)
+        } else {
+            Vec::new()
+        };
         let may_have_id = arrival.caller.is_trusted && present.has(HeaderSet::FROM_GATEWAY);
         let proxy_request_id = if may_have_id { request_id::of_proxy(&parts.headers) } else { None };
         remove_gateway_headers(&mut parts.headers, present, &arrival.caller);
@@ -135,6 +140,7 @@ impl Received {
             host,
             spelled,
             address,
+            unverified_clients,
             scheme,
             arrival,
             is_preflight,
@@ -154,6 +160,7 @@ impl Received {
             host: Box::default(),
             spelled: None,
             address: arrival.caller.peer.ip(),
+            unverified_clients: Vec::new(),
             scheme: arrival.caller.scheme,
             arrival,
             is_preflight: false,
@@ -331,6 +338,13 @@ impl Received {
     /// The client's address: the peer's or, behind a trusted proxy, the one that the proxy reports.
     pub fn address(&self) -> IpAddr {
         self.0.address
+    }
+
+    /// Up to three public addresses that a proxy reports without being trusted to. A restriction by address
+    /// must admit them as well as [`Received::address`].
+    #[inline]
+    pub fn unverified_clients(&self) -> &[IpAddr] {
+        &self.0.unverified_clients
     }
 
     /// The scheme of the client's request.

@@ -121,6 +121,11 @@ pub enum Rejection {
 
     #[error("{list}")]
     AddressDenied { list: Arc<AddressList> },
+    /// One of the request's [unverified clients](crate::received::Received::unverified_clients) is excluded.
+    #[error(
+        "a proxy reports a client address that is not allowed, and `trusted_proxies` does not cover that report"
+    )]
+    UnlistedProxy,
     /// The credential is missing, invalid or insufficient.
     #[error(transparent)]
     Auth(AuthError),
@@ -270,6 +275,7 @@ impl Rejection {
             | Self::VersionGone { .. }
             | Self::NoPartition
             | Self::AddressDenied { .. }
+            | Self::UnlistedProxy
             | Self::Auth(_)
             | Self::TenantSuspended { .. }
             | Self::ForwardAuthDenied { .. }
@@ -333,7 +339,7 @@ impl Rejection {
             Self::VersionGone { .. } => ProblemType::VersionGone,
             Self::NoPartition => ProblemType::NoPartition,
             Self::NoBackend => ProblemType::NoBackend,
-            Self::AddressDenied { .. } => ProblemType::AddressDenied,
+            Self::AddressDenied { .. } | Self::UnlistedProxy => ProblemType::AddressDenied,
             Self::Auth(AuthError::Missing | AuthError::Required { .. } | AuthError::UnlistedOrigin) => {
                 ProblemType::NoToken
             }

@@ -15,7 +15,6 @@ use auth::tls::TlsError;
 use auth::tls::virtual_hosts::SharedTls;
 use config::ids::ListenerName;
 use config::listener::{ListenerFailure, describe_failures};
-use message::caller::Proxies;
 use proxy::client::configured_port::ConfiguredPort;
 use proxy::client::connection::PortSettings;
 use proxy::client::listener::ListenSocket;
@@ -100,7 +99,7 @@ impl ListenerManager {
         ports: &ClientPorts,
         stopping: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        let proxies = Arc::new(Proxies::new(&services.file.http));
+        let proxies = Arc::clone(&ports.proxies);
         let workers = 0..worker_count(&services.world, &services.file);
         Arc::new(Self {
             services: services.clone(),

@@ -103,7 +103,11 @@ impl Certificates {
 
 /// The client ports and the port of the quota service: reserved at startup, and opened when the node is
 /// ready.
-pub struct ClientPorts(Vec<Port>);
+pub struct ClientPorts {
+    ports: Vec<Port>,
+    /// Shared with the listeners of the gateway configuration.
+    pub proxies: Arc<Proxies>,
+}
 
 struct Port {
     /// The key in the node configuration.
@@ -157,12 +161,12 @@ impl ClientPorts {
                 world.net.reserve(address).map_err(|error| Fatal::listen(&setting, address, &error))?;
             ports.push(Port { setting, reserved, port_settings });
         }
-        Ok(Self(ports))
+        Ok(Self { ports, proxies: plain.proxies })
     }
 
     /// The key in the node configuration of each port.
     pub fn settings_by_port(&self) -> BTreeMap<u16, String> {
-        self.0.iter().map(|port| (port.reserved.address.port(), port.setting.clone())).collect()
+        self.ports.iter().map(|port| (port.reserved.address.port(), port.setting.clone())).collect()
     }
 
     /// Opens one socket per worker and port.
@@ -176,6 +180,6 @@ impl ClientPorts {
                 .map_err(|error| Fatal::listen(&port.setting, address, &error))?;
             Ok(ListenSocket::new(socket, port.port_settings.clone()))
         };
-        (0..workers).map(|_| self.0.iter().map(open).collect()).collect()
+        (0..workers).map(|_| self.ports.iter().map(open).collect()).collect()
     }
 }

@@ -35,6 +35,7 @@ use router::freshness::Freshness;
 use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::ForwardAuthClient;
+use router::policy::ip_restriction;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
 use state::idempotency::{IdempotencyChange, IdempotencyStatus};
 use state::proposal::ProposeError;
@@ -259,9 +260,7 @@ impl PreAuthLimited {
         // TCP routes are a second caller, which would cost each HTTP request a call.
         #[inline(always)]
         async move {
-            for lists in &routed.rule.ip_restrictions {
-                lists.check(routed.received.address())?;
-            }
+            ip_restriction::check_route(&routed.rule, &routed.received)?;
             routed.received.limit_body(routed.rule.route.body_limit().unwrap_or(body_bytes_max))?;
 
             if let Some(lifecycle) = &routed.rule.lifecycle

@@ -109,6 +109,13 @@ impl Context<'_> {
 
             Rejection::RouteMismatch(mismatch) => Some(policies::route_mismatch(mismatch)),
             Rejection::AddressDenied { list } => self.address_list(list),
+            Rejection::UnlistedProxy => {
+                let proxies = Setting::of_node("http.trusted_proxies", &self.node.trusted_proxies);
+                Some(proxies.cause(
+                    "The peer reports a public address that the route excludes. If it is your proxy, list it \
+                     here, and its header in `http.trusted_headers`.",
+                ))
+            }
             Rejection::ReservationTooLarge { quota, reservation_max, .. } => {
                 let burst = Setting::new(
                     format!("quotas.{}.burst", quota.name),

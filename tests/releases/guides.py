@@ -46,12 +46,6 @@ def allow_additions(quickstart: Path) -> None:
     quickstart.write_text(text)
 
 
-def accept_trusted_headers_warning(guide: Path) -> None:
-    """The release's runner denies warnings, and its node file lacks `trusted_headers`."""
-    text = guide.read_text()
-    guide.write_text(text.replace("# node.yaml\n", "# node.yaml\n# suppress-warning: ef0c7fe1bc71c9c7\n", 1))
-
-
 def example_files(tree: Path) -> Iterator[tuple[str, str]]:
     """The path and content of each example configuration."""
     for file in sorted(tree.glob("config/examples/**/*.yaml")):
@@ -112,7 +106,6 @@ def main() -> None:
         tree = Path(folder)
         extract(args.release, tree)
         allow_additions(tree / "docs/start/quickstart.md")
-        accept_trusted_headers_warning(tree / "docs/guides/behind-a-load-balancer.md")
         create_credentials(binary, tree)
 
         results = [

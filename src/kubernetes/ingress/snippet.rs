@@ -119,8 +119,9 @@ impl Snippet {
             .inspect_err(|error| parser.report(&format!("{name} ({error})"), if_invalid))
             .ok()?;
         if snippet.trusts_client {
-            let advice = "Forwarding headers pass only from `node.http.trusted_proxies`, and names with `_` \
-                          only with `accept: [underscores]` in a RoutePolicy.";
+            let advice = "Forwarding headers pass only from `node.http.trusted_proxies` and if they are in \
+                          `node.http.trusted_headers`, and names with `_` only with \
+                          `accept: [underscores]` in a RoutePolicy.";
             parser.report(&format!("{name} (a header with the client's value)"), Handling::Ignore(advice));
         }
         if snippet.caches_errors && snippet.response.is_none() {

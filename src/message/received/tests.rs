@@ -30,16 +30,21 @@ fn a_path_is_compared_in_one_form_and_forwarded_as_it_was_sent() {
 }
 
 #[test]
-fn a_login_returns_to_a_forwarded_host_only_if_it_is_valid_and_from_a_trusted_proxy() {
-    for (is_trusted, name, value, origin) in [
-        (true, "x-forwarded-host", "forged.example, shop.example:8443", "http://shop.example:8443"),
-        (true, "forwarded", "for=192.0.2.1;host=shop.example", "http://shop.example"),
-        (true, "x-forwarded-host", "shop.example/path", "http://internal"),
-        (false, "x-forwarded-host", "shop.example", "http://internal"),
+fn a_login_returns_to_a_forwarded_host_only_if_it_is_valid_listed_and_from_a_trusted_proxy() {
+    for (is_trusted, is_listed, name, value, origin) in [
+        (true, true, "x-forwarded-host", "forged.example, shop.example:8443", "http://shop.example:8443"),
+        (true, true, "forwarded", "for=192.0.2.1;host=shop.example", "http://shop.example"),
+        (true, true, "x-forwarded-host", "shop.example/path", "http://internal"),
+        (true, false, "x-forwarded-host", "shop.example", "http://internal"),
+        (true, false, "forwarded", "for=192.0.2.1;host=shop.example", "http://internal"),
+        (false, true, "x-forwarded-host", "shop.example", "http://internal"),
     ] {
         let request = http::Request::get("/").header("host", "internal").header(name, value);
         let (parts, ()) = request.body(()).expect("a valid request").into_parts();
+        let trusted_headers = is_listed.then(|| vec![name.to_owned()]);
+        let file = config::node::HttpFile { trusted_headers, ..Default::default() };
         let mut caller = Caller::plain(([127, 0, 0, 1], 4000).into());
+        caller.proxies = Arc::new(crate::caller::Proxies::new(&file));
         caller.is_trusted = is_trusted;
         let arrival = Arrival { caller: Arc::new(caller), ..arrival() };
         let received = Received::check(parts, ClientBody::empty(), arrival).expect("a valid request");

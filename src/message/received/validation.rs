@@ -106,7 +106,7 @@ pub(super) fn host(parts: &Parts, host_header: Option<&HeaderValue>) -> Result<B
 }
 
 /// Splits `host[:port]`, and normalizes the host.
-pub(super) fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
+pub(crate) fn host_and_port(text: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
     // From the right, since an IPv6 address has colons of its own.
     let last = text.bytes().rposition(|byte| matches!(byte, b':' | b']'));
     let colon = last.filter(|at| text.as_bytes()[*at] == b':');

@@ -184,7 +184,8 @@ problem_types! {
     }
     AddressDenied("address-denied", FORBIDDEN, PermissionDenied) {
         title: "Client address not allowed",
-        cause: "An `ip_restriction`, of the route or at the top level, excludes the client's IP address.",
+        cause: "An `ip_restriction`, of the route or at the top level, excludes the client's IP address. Or it, \
+            or `match.sources`, excludes an address that an unlisted proxy reports.",
         remedy: "Connect from an allowed network. Behind a load balancer, check `trusted_proxies`; \
             `quorumgate explain` shows the address that the gateway saw.",
     }

@@ -9,6 +9,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Response};
 use message::received::Received;
 use message::rejection::Rejection;
+use router::policy::ip_restriction;
 use router::policy::resource_metadata::ResourceMetadata;
 use telemetry::exchange::Exchange;
 
@@ -66,8 +67,6 @@ fn serve_for(
 
     exchange.rule = Some(rule.clone());
     exchange.address = Some(received.address());
-    for lists in &rule.ip_restrictions {
-        lists.check(received.address())?;
-    }
+    ip_restriction::check_route(&rule, received)?;
     Ok(Some(Box::new(response)))
 }

@@ -1,13 +1,14 @@
 //! The routing step. It also responds to the requests that no route handles: ACME challenges, the gateway's
 //! login endpoints and CORS preflights.
 
-use std::net::IpAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use message::received::Received;
 use message::rejection::Rejection;
+use router::policy::ip_restriction::IpRule;
 use telemetry::exchange::Exchange;
 use telemetry::settings::Dropped;
 
@@ -57,7 +58,9 @@ pub(super) async fn route(
             }
 
             // The top-level IP lists and the node's body limit take precedence over the 404 or 405.
-            check_address(gateway, exchange, address)?;
+            if let Some(lists) = top_level_lists(gateway, exchange) {
+                lists.check(address)?;
+            }
             let bytes_max = gateway.limits.body_bytes_max;
             if declared_bytes > bytes_max {
                 return Err(Rejection::BodyTooLarge { bytes_max });
@@ -88,11 +91,9 @@ fn record_route(routed: &Routed, exchange: &mut Exchange) {
     }
 }
 
-/// Applies the top-level IP lists to a request without a route.
-fn check_address(gateway: &Gateway, exchange: &Exchange, address: IpAddr) -> Result<(), Rejection> {
-    let Some(common) = gateway.services.routes.common(exchange.cohort.as_ref()) else { return Ok(()) };
-    let Some(lists) = &common.ip_restriction else { return Ok(()) };
-    lists.check(address)
+/// The IP lists for a request without a route.
+fn top_level_lists(gateway: &Gateway, exchange: &Exchange) -> Option<Arc<IpRule>> {
+    gateway.services.routes.common(exchange.cohort.as_ref())?.ip_restriction.clone()
 }
 
 /// Applies the top-level CORS policy to a preflight without a route, so that the web page can read the 404 or

@@ -222,12 +222,13 @@ impl ForwardAuthRule {
                 Some(value) => headers.insert(name, value),
                 None => headers.remove(name),
             };
+            if name == header::COOKIE {
+                message::computed_cookies::restore(headers, received.headers(), &[]);
+            }
         }
         let caller = &received.arrival().caller;
-        let is_grpc = self.settings.protocol == AuthProtocol::Grpc;
-        let is_for_envoy = is_grpc || self.settings.ext_authz_prefix().is_some();
         head::remove(headers, |name| {
-            is_withheld(name.as_str(), &self.settings) || forwarded::may_be_forged(name, caller, is_for_envoy)
+            is_withheld(name.as_str(), &self.settings) || forwarded::may_be_forged(name, caller)
         });
         self.untrusted.remove(headers);
 

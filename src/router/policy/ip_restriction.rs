@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use config::ip_restriction::IpRestriction;
 use ipnet::IpNet;
+use message::received::Received;
 use message::rejection::{AddressList, Rejection};
+
+use crate::rule::RouteRule;
 
 /// How many networks of a list `explain` shows.
 const SHOWN_MAX: usize = 8;
@@ -63,6 +66,36 @@ impl IpRule {
             return Ok(());
         };
         Err(Rejection::AddressDenied { list: Arc::clone(list) })
+    }
+
+    /// # Errors
+    /// The lists exclude the client's address, or one that an unlisted proxy reports.
+    pub fn check_request(&self, received: &Received) -> Result<(), Rejection> {
+        self.check(received.address())?;
+        if received.unverified_clients().iter().any(|address| self.check(*address).is_err()) {
+            return Err(Rejection::UnlistedProxy);
+        }
+        Ok(())
+    }
+}
+
+/// Applies the IP lists of a route to a request that it has matched.
+///
+/// # Errors
+/// See [`IpRule::check_request`]. The route's `match.sources` count as an allow list for the addresses that
+/// an unlisted proxy reports. Such a request is not routed elsewhere, or a forged report would avoid a route.
+#[inline]
+pub fn check_route(rule: &RouteRule, received: &Received) -> Result<(), Rejection> {
+    for lists in &rule.ip_restrictions {
+        lists.check_request(received)?;
+    }
+
+    let sources = &rule.route.matches.sources;
+    let is_source = |address: &IpAddr| sources.iter().any(|network| network.contains(address));
+    if sources.is_empty() || received.unverified_clients().iter().all(is_source) {
+        Ok(())
+    } else {
+        Err(Rejection::UnlistedProxy)
     }
 }
 

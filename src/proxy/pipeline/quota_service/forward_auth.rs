@@ -93,8 +93,16 @@ impl Convention {
         for name in [HOST, real_ip, header::FORWARDED, header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
             parts.headers.remove(name);
         }
+        parts.headers.remove(METHOD);
+        parts.headers.remove(URI);
         Ok(())
     }
+}
+
+/// The headers such as `X-Forwarded-User`. The proxy forwards them even if the gateway does not trust them.
+fn proxy_claims(headers: &HeaderMap) -> HeaderMap {
+    let claims = headers.iter().filter(|(name, _)| message::forwarded::is_proxy_claim(name));
+    claims.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Parses a header that must occur exactly once.
@@ -129,6 +137,7 @@ pub(super) async fn handle(
     let is_head_call = parts.method == Method::HEAD;
     let restored = authenticate_caller(caller, parts.headers.get(TOKEN).map(HeaderValue::as_bytes))
         .and_then(|()| convention.restore(&mut parts));
+    let claims = proxy_claims(&parts.headers);
     let request = Request::from_parts(parts, None);
     let PendingRequest { received, mut exchange, .. } =
         begin_with(gateway, caller, request, |present, parts, body, arrival| {
@@ -138,7 +147,7 @@ pub(super) async fn handle(
 
     // Never a gRPC error, even for a gRPC request: the proxy would take its status 200 for an approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
-    let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
+    let outcome = decide(gateway, received, &claims, &mut exchange, &mut context.quotas).await;
     // The upstream's response goes to the proxy, so no value can read it.
     exchange.retained_request = None;
 
@@ -176,6 +185,7 @@ fn problem_header(exchange: &Exchange, rejection: &Rejection) -> Option<HeaderVa
 async fn decide(
     gateway: &Gateway,
     received: Result<Received, Rejection>,
+    claims: &HeaderMap,
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
 ) -> Result<Response<Bytes>, Rejection> {
@@ -203,7 +213,9 @@ async fn decide(
     }
 
     // The proxy would forward the header, which may be a secret or a forged identity.
-    if admitted.approved_edits().is_some_and(|edits| edits.removes_any_of(admitted.received().headers())) {
+    if let Some(edits) = admitted.approved_edits()
+        && (edits.removes_any_of(admitted.received().headers()) || edits.removes_any_of(claims))
+    {
         return Err(CallError::NeedsProxying("an auth service that removes a header").into());
     }
 

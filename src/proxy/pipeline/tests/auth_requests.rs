@@ -117,9 +117,9 @@ async fn trusted_headers_decides_which_forwarding_headers_pass_a_proxy() {
     const USER: &str = "x-forwarded-user";
     type Names = &'static [&'static str];
     let cases: [(&str, Option<Names>, Names, Names); 4] = [
-        ("path: /verify", None, &[CERTIFICATE, USER], &[CERTIFICATE, USER]),
-        ("path: '{path}'", None, &[USER], &[CERTIFICATE, USER]),
-        ("path: /verify", Some(&["x-forwarded-for"]), &[], &[]),
+        ("path: /verify", None, &[], &[]),
+        ("path: '{path}'", None, &[], &[]),
+        ("path: /verify", Some(&["x-forwarded-for", USER]), &[USER], &[USER]),
         ("path: '{path}'", Some(&["x-forwarded-for", CERTIFICATE]), &[CERTIFICATE], &[CERTIFICATE]),
     ];
     for (service, listed, at_service, at_upstream) in cases {

@@ -299,8 +299,12 @@ async fn a_stored_response_is_dropped_once_the_upstream_denies_or_deletes_the_re
 
 /// An entrance that trusts the forwarding headers of the tests' client.
 pub(super) fn behind_a_proxy() -> PortSettings {
-    let file =
-        HttpFile { trusted_proxies: vec!["192.0.2.0/24".parse().expect("a network")], ..HttpFile::default() };
+    let names = ["for", "proto", "host", "user", "upgrade"].map(|name| format!("x-forwarded-{name}"));
+    let file = HttpFile {
+        trusted_proxies: vec!["192.0.2.0/24".parse().expect("a network")],
+        trusted_headers: Some(names.into_iter().chain(["forwarded".to_owned()]).collect()),
+        ..HttpFile::default()
+    };
     PortSettings { proxies: Arc::new(Proxies::new(&file)), ..PortSettings::default() }
 }
 

@@ -142,9 +142,12 @@ impl CapturedSegment {
 }
 
 /// One request and its caller.
+#[derive(Clone)]
 pub struct Attributes<'r> {
     sources: &'r AttributeSources,
     received: &'r Received,
+    /// Replaces the client's address.
+    unverified_address: Option<IpAddr>,
     auth: AuthResult<'r>,
     plan: Option<&'r PlanName>,
     json: Option<&'r Json>,
@@ -169,6 +172,7 @@ impl<'r> Attributes<'r> {
         Self {
             sources,
             received,
+            unverified_address: None,
             auth,
             plan,
             json,
@@ -237,7 +241,15 @@ impl Inputs for Attributes<'_> {
     }
 
     fn address(&self) -> Option<IpAddr> {
-        Some(self.received.address())
+        Some(self.unverified_address.unwrap_or(self.received.address()))
+    }
+
+    fn with_unverified_addresses(&self) -> Vec<Box<dyn Inputs + '_>> {
+        let mut others: Vec<Box<dyn Inputs + '_>> = Vec::new();
+        for address in self.received.unverified_clients() {
+            others.push(Box::new(Self { unverified_address: Some(*address), ..self.clone() }));
+        }
+        others
     }
 
     fn param(&self, name: &str) -> Option<Cow<'_, str>> {

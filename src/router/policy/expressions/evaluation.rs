@@ -93,8 +93,10 @@ impl<'a> Evaluation<'a> {
     fn check_rule(&mut self, rule: &'a CompiledRule) -> Result<(), Rejection> {
         let CompiledRule { rule: NamedProgram { name, program }, response } = rule;
         let error = match self.evaluator.holds(program) {
-            Ok(true) => return Ok(()),
-            Ok(false) => None,
+            Ok(true) if !program.reads().address || self.holds_for_unverified_clients(program) => {
+                return Ok(());
+            }
+            Ok(_) => None,
             Err(error) => Some(error.into()),
         };
 
@@ -102,6 +104,18 @@ impl<'a> Evaluation<'a> {
         let is_forbidden = response.is_none_or(|response| response.status == StatusCode::FORBIDDEN);
         let scopes = if is_forbidden { self.scopes_to_request(program) } else { Vec::new() };
         Err(ExpressionRejection::Rule { name: name.to_string(), error, scopes, response: *response }.into())
+    }
+
+    /// Behind an unlisted load balancer, a rule must not admit every client by the balancer's address.
+    fn holds_for_unverified_clients(&self, rule: &Expression) -> bool {
+        let others = self.attributes.with_unverified_addresses();
+        others.iter().all(|other| matches!(Evaluator::new(other.as_ref()).holds(rule), Ok(true)))
+    }
+
+    /// Likewise, a condition must not exempt every client from a quota.
+    fn may_hold_for_unverified_client(&self, when: &Expression) -> bool {
+        let others = self.attributes.with_unverified_addresses();
+        others.iter().any(|other| !matches!(Evaluator::new(other.as_ref()).may_hold(when), Ok(false)))
     }
 
     /// A client replaces its token with one that has just these scopes, so they include the route's.
@@ -220,6 +234,9 @@ impl<'a> Evaluation<'a> {
 
     fn meets_condition(&mut self, expressions: &'a QuotaExpressions) -> Result<bool, Rejection> {
         let Some(when) = &expressions.when else { return Ok(true) };
+        if when.reads().address && self.may_hold_for_unverified_client(when) {
+            return Ok(true);
+        }
         self.evaluator.may_hold(when).map_err(|error| {
             ExpressionRejection::Condition { quota: expressions.quota.clone(), error: error.into() }.into()
         })

@@ -1,5 +1,7 @@
+mod computed_headers;
 mod guards;
 mod header_rules;
+mod proxies;
 
 use auth::Identity;
 use config::action::Scheme;
