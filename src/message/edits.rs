@@ -1,13 +1,14 @@
 //! A route's compiled header modifications (`headers.request` and `headers.response`). Pure.
 
+use config::access::CredentialLocation;
 use config::headers::{EditValue, Edits, HeaderValues, RewriteCookies};
 use config::route::Route;
 use config::template::HeaderTemplate;
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{COOKIE, HeaderMap, HeaderName, HeaderValue};
 
 use super::header_names::lookalike_of;
-use super::set_cookie;
 use super::variables::Variables;
+use super::{computed_cookies, set_cookie};
 
 /// Why a header in the configuration cannot be compiled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +35,9 @@ pub struct RouteEdits {
     /// For responses that reject a request.
     pub rejection: HeaderEdits,
     cookies: Option<RewriteCookies>,
+    /// The names of the cookies that may hold the route's credential. `None` unless the route sets `Cookie`
+    /// from a template.
+    credential_cookies: Option<Box<[String]>>,
     /// Whether the upstream may know its public prefix, and write it into a cookie's path itself.
     may_know_prefix: bool,
     /// Whether each request needs its [`Variables`].
@@ -56,11 +60,24 @@ impl RouteEdits {
             })?,
             rejection: HeaderEdits::setting(&edits.always)?,
             cookies: route.rewrite_cookies.as_deref().cloned(),
+            credential_cookies: credential_cookies(route),
             may_know_prefix: route.restore_prefix,
             needs_variables: route.keep_request_id
                 || route.headers.templates().next().is_some()
                 || route.rewrite_cookies.as_ref().is_some_and(|rules| rules.secure),
         })
+    }
+
+    /// Edits a request that has no credentials left but those that the route forwards.
+    #[inline]
+    pub fn apply_to_request(&self, headers: &mut HeaderMap, variables: Option<&Variables>) {
+        let Some(credentials) = &self.credential_cookies else {
+            return self.request.apply(headers, variables);
+        };
+
+        let sent: HeaderMap = headers.get_all(COOKIE).iter().map(|value| (COOKIE, value.clone())).collect();
+        self.request.apply(headers, variables);
+        computed_cookies::restore(headers, &sent, credentials);
     }
 
     /// Edits a response that is not a rejection. Cookies that the route itself sets are not rewritten.
@@ -79,6 +96,18 @@ impl RouteEdits {
         }
         self.response.apply(headers, variables);
     }
+}
+
+/// See [`RouteEdits::credential_cookies`].
+fn credential_cookies(route: &Route) -> Option<Box<[String]>> {
+    route.headers.request.set.get(COOKIE.as_str())?.template()?;
+
+    let locations = route.access.credentials().into_iter().flat_map(|access| access.credential_locations());
+    let names = locations.filter_map(|location| match location {
+        CredentialLocation::Cookie(name) => Some(name),
+        _ => None,
+    });
+    Some(names.collect())
 }
 
 /// A compiled [`EditValue`].
@@ -197,7 +226,7 @@ impl HeaderEdits {
         }
     }
 
-    /// Removes from trailers what is removed from or replaced in the head, because some services merge them.
+    /// Removes from trailers what is removed from or replaced in the head, because some recipients merge them.
     pub fn clean_trailers(&self, trailers: &mut HeaderMap) {
         self.remove(trailers);
         for (name, _) in &self.set {

@@ -7,6 +7,7 @@ pub mod body_buffer;
 pub mod cache_bypass;
 pub mod caller;
 mod captures;
+pub mod computed_cookies;
 pub mod content_coding;
 pub mod credential;
 pub mod cross_origin;

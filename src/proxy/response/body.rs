@@ -262,6 +262,15 @@ impl ResponseBody {
         }
     }
 
+    /// Applies the route's edits last, because a late cost may be in a trailer that the route removes.
+    fn clean_trailers(&self, frame: &mut Frame<Bytes>) {
+        if let Some(trailers) = frame.trailers_mut()
+            && let Some(rule) = self.exchange.as_ref().and_then(|exchange| exchange.rule.as_ref())
+        {
+            rule.edits.response.clean_trailers(trailers);
+        }
+    }
+
     fn abort_revoked(&mut self) -> Option<Result<Frame<Bytes>, BodyError>> {
         self.end(ResponseEnd::Revoked);
         Some(Err(BodyError::Broken))
@@ -309,7 +318,7 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Poll::Ready(next) = Pin::new(&mut self.content).poll_frame(cx) else {
+        let Poll::Ready(mut next) = Pin::new(&mut self.content).poll_frame(cx) else {
             ready!(self.poll_revoked(cx));
             return Poll::Ready(self.abort_revoked());
         };
@@ -317,9 +326,12 @@ impl Body for ResponseBody {
             return Poll::Ready(self.abort_revoked());
         }
 
-        match &next {
+        match &mut next {
             Some(Ok(frame)) => {
-                self.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+                match frame.data_ref() {
+                    Some(data) => self.bytes += data.len() as u64,
+                    None => self.clean_trailers(frame),
+                }
                 if self.content.is_end_stream() {
                     self.end(ResponseEnd::Complete);
                 }

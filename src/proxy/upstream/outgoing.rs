@@ -162,7 +162,7 @@ impl Outgoing {
             let with_values = variables.as_ref().and_then(|variables| variables.new_path.as_ref());
             head::rewrite_target(&mut parts.uri, with_values.unwrap_or(new_path), &rule.route.matches.path)?;
         }
-        rule.edits.request.apply(&mut parts.headers, variables.as_deref());
+        rule.edits.apply_to_request(&mut parts.headers, variables.as_deref());
         rule.identity_headers.apply(&mut parts.headers, identity.as_deref());
         if let Some(edits) = approved_edits {
             edits.copy_to(&mut parts.headers);

@@ -151,3 +151,63 @@ async fn approvals_cached_by_a_replaced_header_are_not_shared_between_callers() 
     }
     assert_eq!(client.seen().iter().filter(|it| it.starts_with("GET /check")).count(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_route_passes_a_header_that_another_route_computes_from_its_caller() {
+    let open = "{name: v1, match: {path: /v1}, upstream: again, access: public}";
+    let from_value = "{template: '{v}'}";
+    let from_certificate = "{template: '{client_certificate_subject}'}";
+    for (value, operation, name, template, is_forwarded) in [
+        ("caller.tenant", "set", "x-who", from_value, false),
+        ("caller.tenant", "add", "x-who", from_value, false),
+        ("request.headers['x-user']", "set", "x-who", from_value, false),
+        ("request.headers['quorumgate-client-certificate']", "set", "x-who", from_value, false),
+        ("request.path", "set", "x-who", from_certificate, false),
+        ("request.path", "set", "x-who", from_value, true),
+        ("caller.tenant", "set", "x-api-key", from_value, true),
+    ] {
+        let computing = format!(
+            "{{name: api, match: {{path: /api}}, upstream: blue, values: {{v: {value:?}}}, \
+             access: {{issuers: [dev], identity_headers: {{x-user: client}}}}, \
+             headers: {{request: {{{operation}: {{{name}: {template}}}}}}}}}"
+        );
+        let rule = route_of(&[&computing, open]);
+        let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+
+        client.request(&get(&format!("{name}: own\r\n"))).await;
+
+        assert_eq!(values(&client.seen()[0], name) == ["own"], is_forwarded, "{computing}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_auth_service_gets_a_computed_header_only_from_the_route() {
+    let computing = "{name: api, match: {path: /api}, upstream: blue, access: {issuers: [dev]}, \
+        values: {v: caller.tenant}, forward_auth: {upstream: gate, path: /, headers: {x-who: {template: '{v}'}}}}";
+    for (keys, expected) in [("", ""), (", headers: {x-who: visitor}", "visitor")] {
+        let open = format!(
+            "{{name: v1, match: {{path: /v1}}, upstream: blue, access: public, \
+             forward_auth: {{upstream: gate, path: /{keys}}}}}"
+        );
+        let rule = route_of(&[computing, &open]);
+        let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+
+        client.request(&get("x-who: forged\r\n")).await;
+
+        assert_eq!(values(&client.seen_by("gate.test")[0], "x-who").concat(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn response_edits_cannot_be_bypassed_with_trailers() {
+    const TRAILING: &str = "HTTP/1.1 200 OK\r\ntrailer: x-debug, x-b, x-sum\r\ntransfer-encoding: chunked\r\n\r\n\
+                            2\r\nhi\r\n0\r\nx-debug: secret\r\nx-b: secret\r\nx-sum: 7\r\n\r\n";
+    let rule = route_with("access: public, headers: {response: {remove: [x-debug], set: {x-b: b}}}");
+    let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(TRAILING), rule).await;
+
+    client.send(&get("te: trailers\r\nconnection: te, close\r\n")).await;
+    let mut response = String::new();
+    client.stream.read_to_string(&mut response).await.expect("the connection is closed");
+
+    assert!(response.ends_with("\r\n0\r\nx-sum: 7\r\n\r\n"), "{response}");
+}

@@ -21,7 +21,7 @@ use message::header_effect::is_same_header;
 use message::identity_headers::IdentityHeaders;
 use message::named_values::{all_cookies, all_parameters};
 use message::received::Received;
-use message::{credential, head, readings};
+use message::{computed_cookies, credential, head, readings};
 use percent_encoding::percent_decode_str;
 
 use super::RouteExpressions;
@@ -266,7 +266,8 @@ impl Inputs for Attributes<'_> {
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        joined(self.visible_headers(), name)
+        let value = joined(self.visible_headers(), name)?;
+        Some(if name == "cookie" { computed_cookies::to_utf8(value) } else { value })
     }
 
     fn query(&self) -> Vec<Pair<'_>> {
