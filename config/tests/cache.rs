@@ -36,7 +36,6 @@ fn invalid_keys_and_combinations_are_reported() {
         ("cache: {key: tennant}", "`caller`, `tenant`, `all`"),
         ("cache: {key: [all, {value: v}]}", "the unknown value"),
         ("cache: {keep_for: 8d}", "keep_for"),
-        ("cache: {key: all}, headers: {response: {add: {vary: X-A}}}", "add `{header: x-a}`"),
         ("cache: {}, idempotency_keys: {}", "together with `idempotency_keys`"),
         (
             "cache: {key: all}, headers: {request: {set: {x-ip: {template: '{client_address}'}}}}",

@@ -27,7 +27,7 @@ pub enum Bypass {
 impl Bypass {
     /// `None` if the request's head allows a lookup.
     pub fn of(route: &Route, method: &Method, headers: &HeaderMap) -> Option<Self> {
-        if !matches!(*method, Method::GET | Method::HEAD) && !is_query(route, method) {
+        if !matches!(*method, Method::GET | Method::HEAD) && !may_be_query(route, method) {
             return Some(Self::Method);
         }
         if headers.contains_key(header::RANGE) {
@@ -75,7 +75,8 @@ pub fn is_write(method: &Method) -> bool {
     !head::is_safe(method) && !matches!(method.as_str(), "QUERY" | "TRACE")
 }
 
-/// Whether the request only reads, and says in its body what it reads.
-pub fn is_query(route: &Route, method: &Method) -> bool {
+/// Whether the request may be one that only reads, and says in its body what it reads. `idempotent` does not
+/// rule out that a POST writes.
+pub fn may_be_query(route: &Route, method: &Method) -> bool {
     route.idempotent && matches!(method.as_str(), "POST" | "QUERY")
 }

@@ -10,6 +10,7 @@ mod error_object;
 pub(crate) mod password_challenge;
 pub mod problem;
 pub mod rate_limit;
+pub(crate) mod shared_caches;
 mod slot_bound;
 
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 
 mod attempt;
 pub mod cache;
-mod cache_control;
+pub(crate) mod cache_control;
 pub mod capacity;
 mod credential;
 pub mod endpoints;

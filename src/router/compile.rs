@@ -53,7 +53,7 @@ use crate::charging::named_quotas::NamedQuotas;
 use crate::charging::usage::UsageRule;
 use crate::matching::table::Table;
 use crate::matching::tcp_table::TcpTable;
-use crate::policy::cache::CacheRule;
+use crate::policy::cache::{CacheRule, CachedServices, caller_headers};
 use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
@@ -172,7 +172,7 @@ pub fn compile(
         header_names: Arc::new(lookalikes::shared_names(document)),
         trusted: TrustedHeaders::of(document, &programs),
         contracts: contract_rule::serve_all(source, &mut problems),
-        cached_upstreams: document.cached_upstreams(),
+        cached_services: CachedServices::of(document),
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
@@ -314,7 +314,7 @@ struct Compiler<'a> {
     contracts: BTreeMap<ContractName, Arc<Served>>,
     header_names: Arc<BTreeSet<String>>,
     trusted: TrustedHeaders<'a>,
-    cached_upstreams: BTreeSet<&'a UpstreamName>,
+    cached_services: CachedServices<'a>,
     /// Shared by all routes with `usage: true`, because it can have a key for each route.
     usage: OnceCell<Arc<UsageRule>>,
     ip_restriction: Option<Arc<IpRule>>,
@@ -474,7 +474,8 @@ impl Compiler<'_> {
             responses: self.responses.for_route(route)?,
             lifecycle: route.lifecycle.as_deref().map(LifecycleRule::compile).transpose()?.map(Box::new),
             cache: CacheRule::compile(document, route),
-            has_cached_upstream: self.has_cached_upstream(route),
+            purged_upstreams: self.cached_services.purged_through(route),
+            caller_headers: caller_headers(document, route, &self.trusted),
             fallback: route.fallback.as_deref().map(Fallback::compile).transpose()?.map(Box::new),
             direct,
             usage: if matches!(route.action, Action::Usage(_)) { Some(self.usage()) } else { None },
@@ -496,10 +497,6 @@ impl Compiler<'_> {
             pre_auth_charges,
             charges,
         })
-    }
-
-    fn has_cached_upstream(&self, route: &Route) -> bool {
-        route.upstreams().any(|name| self.cached_upstreams.contains(name))
     }
 
     fn upstream(&self, name: &UpstreamName) -> Result<Arc<Upstream>, RouteError> {

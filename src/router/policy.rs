@@ -11,7 +11,7 @@
 //! responses         compression, rate limit headers and custom error bodies
 //! forward_auth      forward auth requests and their cache keys
 //! approved_edits    what the approvals of auth services change in a request
-//! cache             what the key of a cached response holds
+//! cache             the key of a cached response, what a write purges, and what other caches cannot see
 //! challenge         what a 401 offers in `WWW-Authenticate`
 //! resource_metadata the OAuth metadata of a route
 //! lifecycle         deprecation and sunset of API versions

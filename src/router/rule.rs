@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use auth::AccessRule;
 use config::access::CredentialLocation;
 use config::amount::Unit;
-use http::{HeaderMap, HeaderValue};
+use config::ids::UpstreamName;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use llm::MeterRule;
 use message::edits::RouteEdits;
 use message::header_names::Lookalikes;
@@ -70,8 +71,12 @@ pub struct RouteRule {
     /// Deprecation and sunset of its API version.
     pub lifecycle: Option<Box<LifecycleRule>>,
     pub cache: Option<Box<CacheRule>>,
-    /// Whether this route or another caches the responses of one of its upstreams. Its writes can then purge.
-    pub has_cached_upstream: bool,
+    /// For each of the route's own upstreams, those whose cached responses a write to it purges. Empty: no
+    /// route caches any of these services.
+    pub purged_upstreams: Box<[Arc<[UpstreamName]>]>,
+    /// The request headers that describe the caller to the upstream, and that no cache in front of the gateway
+    /// sees. `None`: there are none, and the route has no forward auth.
+    pub caller_headers: Option<Box<[HeaderName]>>,
     /// The static response for when no endpoint responds.
     pub fallback: Option<Box<Fallback>>,
     /// The gateway's own response, if there is no upstream.
@@ -121,7 +126,8 @@ impl RouteRule {
             responses: ResponseRules::default(),
             lifecycle: None,
             cache: None,
-            has_cached_upstream: false,
+            purged_upstreams: Box::default(),
+            caller_headers: None,
             fallback: None,
             direct: None,
             usage: None,
@@ -149,6 +155,12 @@ impl RouteRule {
         if let Some(anonymous) = &self.anonymous {
             anonymous.activate_in(revision);
         }
+    }
+
+    /// Whether this route or another caches the responses of one of its services. Its writes can then purge.
+    #[inline]
+    pub fn has_cached_upstream(&self) -> bool {
+        !self.purged_upstreams.is_empty()
     }
 
     pub fn auth_service(&self, service: AuthService) -> Option<&ForwardAuthRule> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::declare::{choice, section};
 use crate::expressions::parse_expression_name;
 use crate::gateway::GatewayConfiguration;
+use crate::headers::EditValue;
 use crate::http::parse_header_name;
 use crate::identity::parse_claim_name;
 use crate::ids::UpstreamName;
@@ -23,7 +24,8 @@ section! {
         /// Who shares a response: `caller`, `tenant` or `all`. A list adds claims, headers and values that
         /// must be equal too.
         key: Vec<CacheKeyPart> = texts(part(), 7).or_empty("`caller`"),
-        /// The lifetime of a response with status 200, 203, 204, 301 or 308 that states none.
+        /// The lifetime of a response with status 200, 203, 204, 301 or 308 that states none. It never applies
+        /// to POST.
         keep_for: Option<Duration> =
             DurationIn(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400))
                 .optional("such a response is not stored"),
@@ -130,6 +132,22 @@ impl Route {
         names.sort_unstable();
         names.dedup();
         names
+    }
+
+    /// The names that the route adds to a response's `Vary`, in lower case. `None`: it adds `*`, or a template
+    /// that could name any header.
+    pub fn added_vary(&self) -> Option<Vec<String>> {
+        let edits = &self.headers.response;
+        let values =
+            [&edits.set, &edits.add, &edits.always].into_iter().filter_map(|values| values.get("vary"));
+
+        let mut names = Vec::new();
+        for value in values.flat_map(EditValue::items) {
+            let EditValue::Literal(list) = value else { return None };
+            names.extend(list.split(',').map(|name| name.trim().to_ascii_lowercase()));
+        }
+        names.retain(|name| !name.is_empty());
+        if names.iter().any(|name| name == "*") { None } else { Some(names) }
     }
 }
 

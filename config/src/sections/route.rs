@@ -97,8 +97,8 @@ section! {
         /// What happens if the client disconnects, or its deadline expires, before the cost is known.
         /// `finish` reads on until a late or metered cost is reported, and checks whether a silent endpoint
         /// hangs before it bills a fixed cost. `cancel` cancels the upstream request at once, and the
-        /// unreported part of a late cost counts as lost. If any route caches the upstream's responses, `finish`
-        /// also waits for the response to a write, so that its purge is not lost.
+        /// unreported part of a late cost counts as lost. If any route caches the service's responses, `finish`
+        /// also waits for the response to a write or a gRPC call, so that its purge is not lost.
         on_disconnect: OnDisconnect =
             Words(&[("finish", OnDisconnect::Finish), ("cancel", OnDisconnect::Cancel)])
                 .or("finish")

@@ -3,7 +3,7 @@
 use config::cache::Sharing;
 use config::route::Route;
 use config::units::show_duration;
-use http::header;
+use http::{Method, header};
 use message::cache_bypass::Bypass;
 use message::received::Received;
 
@@ -14,6 +14,10 @@ pub(super) fn describe(route: &Route, received: &Received) -> Vec<String> {
         return vec![format!("bypassed, because {}", bypass.reason())];
     }
 
+    let Some(added_vary) = route.added_vary() else {
+        return vec!["no response is stored, because the route adds `*` or a template to `Vary`".to_owned()];
+    };
+
     let audience = match cache.sharing() {
         Sharing::Caller => "one caller with the same headers, or all anonymous callers if it is `public`",
         Sharing::Tenant => "all callers of a tenant",
@@ -23,12 +27,16 @@ pub(super) fn describe(route: &Route, received: &Received) -> Vec<String> {
 
     let mut parts: Vec<String> = cache.claims().map(|name| format!("the claim {name}")).collect();
     parts.extend(route.cache_key_headers().iter().map(|name| format!("the header {name}")));
+    parts.extend(added_vary.iter().map(|name| format!("the header {name} of the route's `Vary`")));
     parts.extend(cache.values().map(|name| format!("the value {name}")));
     if !parts.is_empty() {
         lines.push(format!("the key also has {}", parts.join(", ")));
     }
 
     lines.push(match cache.keep_for {
+        _ if received.method() == Method::POST => {
+            "a response to POST is stored only if it states a lifetime".to_owned()
+        }
         Some(keep_for) => {
             format!("a response that states no lifetime is kept for {}", show_duration(keep_for))
         }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use message::cache_bypass::Bypass;
-use message::rejection::Rejection;
+use message::failure_cause::Cause;
+use message::rejection::{Fault, Rejection};
 use telemetry::cache::CacheResult;
-use telemetry::exchange::Exchange;
+use telemetry::exchange::{Attempts, Exchange};
 
 use super::dispatch::forward;
 use super::{Dispatched, Gateway};
@@ -23,13 +24,21 @@ pub(super) async fn dispatch(
     exchange: &mut Exchange,
 ) -> Result<Dispatched, Rejection> {
     let view = &gateway.services.freshness;
-    let write = gateway.cache.begin_write(&audience, &outgoing, view)?;
+    let write = gateway.cache.begin_write(&audience, &mut outgoing, view, &gateway.detached)?;
     let lookup = gateway.cache.look_up(&audience, &mut outgoing, view).await?;
 
     // Only a hit needs no large future.
     let (mut dispatched, mut status) = match lookup {
         Some(Lookup::Hit(response)) => (Dispatched::Cached(response), Some(CacheStatus::Hit)),
-        other => Box::pin(request(gateway, &audience, outgoing, idempotent, other, exchange)).await?,
+        other => {
+            let result = Box::pin(request(gateway, &audience, outgoing, idempotent, other, exchange)).await;
+            if let Some(write) = &write
+                && result.as_ref().is_err_and(|rejection| has_unknown_outcome(rejection, &exchange.attempts))
+            {
+                write.finish_without_response();
+            }
+            result?
+        }
     };
     exchange.cache = status.map(CacheStatus::result);
 
@@ -43,6 +52,12 @@ pub(super) async fn dispatch(
         status.add_to(headers);
     }
     Ok(dispatched)
+}
+
+/// Whether the upstream has failed after it got the request. A failure that the client has caused does not count,
+/// or any caller could remove responses with a write that the upstream would deny.
+fn has_unknown_outcome(rejection: &Rejection, attempts: &Attempts) -> bool {
+    rejection.fault() == Fault::Upstream && attempts.count > 0 && attempts.cause != Some(Cause::Client)
 }
 
 /// Sends a request that was not a hit. `lookup` is `None` on a route without `cache`.

@@ -55,7 +55,7 @@ pub(super) async fn dispatch(
     };
 
     let result = match audience {
-        Some(audience) if exchange.rule.as_ref().is_some_and(|rule| rule.has_cached_upstream) => {
+        Some(audience) if exchange.rule.as_ref().is_some_and(|rule| rule.has_cached_upstream()) => {
             Box::pin(cache::dispatch(gateway, audience, outgoing, idempotent, exchange)).await
         }
         // Without the future of `forward`, which would cost a plain request over 100 instructions.

@@ -16,7 +16,7 @@ use telemetry::exchange::Exchange;
 use super::settle::settle;
 use super::{Dispatched, Gateway};
 use crate::response::problem::ErrorFormat;
-use crate::response::{self, ResponseBody, problem, rate_limit};
+use crate::response::{self, ResponseBody, problem, rate_limit, shared_caches};
 use crate::upstream::cache;
 
 /// What the response needs to know about its request, besides the exchange.
@@ -63,7 +63,11 @@ pub(super) fn respond(
         limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), rejection.as_ref());
         limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
 
-        edit_headers(rule, exchange.variables.as_deref(), rejection.as_ref(), response.headers_mut());
+        if exchange.identity.is_some() || rule.caller_headers.is_some() {
+            edit_headers_for_caller(rule, &exchange, rejection.as_ref(), &mut response);
+        } else {
+            edit_headers(rule, exchange.variables.as_deref(), rejection.as_ref(), response.headers_mut());
+        }
 
         // Rejections are not compressed, so that they stay cheap. A stale or fallback response is, because it
         // replaces the upstream's response.
@@ -129,6 +133,32 @@ fn add_response_values(exchange: &mut Exchange, response: &Response<ResponseBody
     Ok(())
 }
 
+/// Applies the route's edits, and keeps a response that is meant for one caller out of shared caches.
+#[inline(never)]
+fn edit_headers_for_caller(
+    rule: &RouteRule,
+    exchange: &Exchange,
+    rejection: Option<&Rejection>,
+    response: &mut Response<ResponseBody>,
+) {
+    let status = response.status();
+    let headers = response.headers_mut();
+    let names = rule.caller_headers.as_deref().unwrap_or_default();
+
+    // An edit that hides the upstream's `Vary` does not change what the response depends on.
+    let upstream_varies = shared_caches::varies_by(headers, names);
+    edit_headers(rule, exchange.variables.as_deref(), rejection, headers);
+
+    // An approval does not show whether the service has recognized the caller.
+    let is_authenticated = exchange.identity.is_some() || rule.forward_auth.is_some();
+    if upstream_varies || shared_caches::varies_by(headers, names) {
+        shared_caches::make_private(headers);
+    } else if is_authenticated {
+        shared_caches::make_private_unless_shared(status, headers);
+    }
+}
+
+#[inline(always)]
 fn edit_headers(
     rule: &RouteRule,
     variables: Option<&Variables>,
@@ -183,10 +213,7 @@ fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {
     }
 
     // The cookies belong to this client, so no cache may store the response, whatever the upstream allowed.
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
-    for name in ["expires", "surrogate-control", "cdn-cache-control"] {
-        headers.remove(name);
-    }
+    shared_caches::forbid_storing(headers);
 
     for cookie in cookies.drain(..) {
         headers.append(header::SET_COOKIE, cookie);

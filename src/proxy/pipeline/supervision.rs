@@ -2,19 +2,18 @@
 //!
 //! A request with a late cost continues after a disconnect or its client's `grpc-timeout`, until the cost is
 //! known. A request with a concurrency slot is cancelled when the node loses the slot. The response body takes
-//! over both duties once the head has arrived. A write to a cached upstream continues until that head, which
-//! names the responses to purge.
+//! over both duties once the head has arrived. A write to a cached service, which may be any gRPC call,
+//! continues until that head, which names the responses to purge.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use config::cost::OnDisconnect;
 use futures_util::future::OptionFuture;
 use http::Response;
+use message::grpc;
 use message::interim::Interim;
 use message::rejection::Rejection;
-use message::{cache_bypass, grpc};
 use quota::QuotaStatuses;
 use telemetry::exchange::Exchange;
 use tokio::time::sleep_until;
@@ -22,7 +21,7 @@ use world::BoxFuture;
 use world::capacity::Owner;
 
 use super::Gateway;
-use super::client_terms::waits_for_cost;
+use super::client_terms::{waits_for_cost, waits_for_purge};
 use super::dispatch::{dispatch, fall_back};
 use super::respond::{ResponseContext, respond};
 use crate::detached::DetachedRequests;
@@ -38,7 +37,7 @@ pub(super) struct Supervision {
 impl Supervision {
     /// `None`: the request needs no supervision.
     pub(super) fn of(admitted: &Admitted, exchange: &Exchange) -> Option<Self> {
-        let may_purge = admitted.rule().has_cached_upstream && waits_for_purge(admitted, exchange);
+        let may_purge = waits_for_purge(admitted);
         let Some(settlement) = exchange.settlement.as_deref() else {
             return may_purge.then_some(Self { outlives_client: true, slot_expiry: None });
         };
@@ -85,16 +84,6 @@ impl Supervision {
 
         SupervisedRequest { request: Some(request), owner, client, expiry, detached: &gateway.detached }
     }
-}
-
-/// Whether a request to a cached upstream is a write, whose response the gateway needs even without its client.
-/// Otherwise any caller could leave old responses in the cache by disconnecting.
-#[inline(never)]
-fn waits_for_purge(admitted: &Admitted, exchange: &Exchange) -> bool {
-    let route = &admitted.rule().route;
-    let method = admitted.received().method();
-    let is_write = cache_bypass::is_write(method) && !cache_bypass::is_query(route, method);
-    is_write && !exchange.is_grpc && route.on_disconnect == OnDisconnect::Finish
 }
 
 /// Completes with a 504 when the `grpc-timeout` of a call expires. `None`: the request has no such timeout.

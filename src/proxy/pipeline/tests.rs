@@ -75,6 +75,7 @@ mod request_buffering;
 mod responses;
 mod restrictions;
 mod retries;
+mod shared_caches;
 mod stale_responses;
 mod stopping;
 mod streams;

@@ -40,7 +40,7 @@ mod write;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use config::ids::{RouteName, UpstreamName};
 use parking_lot::{Mutex, RwLock};
@@ -59,6 +59,7 @@ use self::purge_queue::PurgeQueue;
 pub use self::stale::{CacheWriter, StaleAccess, is_served_stale};
 pub use self::status::CacheStatus;
 use self::store::{Entry, Key, Store};
+pub use self::write::Write;
 
 /// How often a node without traffic applies purges, so that it does not fall behind the ones that it keeps.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,6 +116,10 @@ impl ResponseCache {
     /// Bytes in use.
     pub fn usage(&self) -> Usage {
         self.0.store.usage()
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.clock.wall().0)
     }
 
     /// Applies the purges that have reached this node. Returns the log index of the last one.

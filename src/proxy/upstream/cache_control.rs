@@ -96,13 +96,18 @@ pub(super) fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
 }
 
 /// The name and the argument, which may be empty, of each directive in `Cache-Control`.
-pub(super) struct Directives<'h>(Vec<(&'h str, &'h str)>);
+pub(crate) struct Directives<'h>(Vec<(&'h str, &'h str)>);
 
 impl<'h> Directives<'h> {
     /// `None`: a directive is not ASCII, or has a quoted list, whose items would pass for directives.
     pub fn parse(headers: &'h HeaderMap) -> Option<Self> {
+        Self::parse_from(headers, &header::CACHE_CONTROL)
+    }
+
+    /// The same for another header with this syntax, such as `CDN-Cache-Control`.
+    pub fn parse_from(headers: &'h HeaderMap, name: &HeaderName) -> Option<Self> {
         let mut directives = Vec::new();
-        for item in headers.get_all(header::CACHE_CONTROL).iter().flat_map(header_values::items) {
+        for item in headers.get_all(name).iter().flat_map(header_values::items) {
             if item == INVALID_ITEM || item.matches('"').count() == 1 {
                 return None;
             }
@@ -123,9 +128,18 @@ impl<'h> Directives<'h> {
         self.arguments(name).next().is_some()
     }
 
+    pub fn has_argument(&self, name: &'static str) -> bool {
+        self.arguments(name).any(|argument| !argument.is_empty())
+    }
+
+    /// Whether a shared cache may reuse the response to an authenticated request (RFC 9111 section 3.5).
+    pub fn allows_sharing(&self) -> bool {
+        self.has("public") || self.has("s-maxage")
+    }
+
     /// `no-cache="x-user"` forbids the reuse of that header.
     pub fn forbids_storing(&self) -> bool {
-        self.has("no-store") || self.arguments("no-cache").any(|it| !it.is_empty())
+        self.has("no-store") || self.has_argument("no-cache")
     }
 
     /// The freshness lifetime for a shared cache.

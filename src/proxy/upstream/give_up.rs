@@ -42,7 +42,7 @@ pub enum FollowUp {
     Cancel,
     /// If the endpoint may hang, it settles the request's fixed cost once that is known.
     CheckForHang(Arc<DetachedRequests>),
-    /// It waits for the response, which has a late cost. The client cannot shorten that wait.
+    /// It waits for the response, which has a late cost or may purge the cache. The client cannot shorten that wait.
     Finish,
 }
 

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use world::World;
 use world::capacity::Owner;
 
+use super::cache::Write;
 use super::endpoints::VisitorHash;
 use super::give_up::{ClientTerms, FollowUp};
 use super::pool::Traffic;
@@ -54,6 +55,8 @@ pub struct Outgoing {
     /// The time for all attempts that the route or the model gives the upstream.
     pub(super) timeout: Option<Duration>,
     pub(super) client: ClientTerms,
+    /// Set if its response may purge the cache.
+    pub(super) write: Option<Arc<Write>>,
     pub(super) arrival: Arrival,
     /// The scheme of the client's request, as in `X-Forwarded-Proto`.
     pub(super) client_scheme: Scheme,
@@ -117,8 +120,8 @@ impl Outgoing {
         let takes_trailers = present.has(HeaderSet::HOP_BY_HOP) && head::accepts_trailers(&parts.headers);
         let upgrade = negotiate_upgrade(world, &rule, upstream, &mut parts, &body)?;
 
-        // An upstream that cancels a request at the client's deadline cannot report its cost, and a model's
-        // timeouts start a cooldown for other clients too.
+        // An upstream that cancels a request at the client's deadline cannot report its cost or its purge, and a
+        // model's timeouts start a cooldown for other clients too.
         let is_for_llm = rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm());
         if present.has(HeaderSet::GRPC) && (is_for_llm || matches!(client.follow_up, FollowUp::Finish)) {
             deadline::remove_client_timeout(&mut parts.headers);
@@ -209,6 +212,7 @@ impl Outgoing {
             deadline,
             timeout,
             client,
+            write: None,
             arrival,
             client_scheme,
             is_from_http1,
@@ -264,6 +268,7 @@ impl Outgoing {
             deadline: Some(Deadline::after(Instant::now(), timeout)),
             timeout: Some(timeout),
             client: ClientTerms::default(),
+            write: None,
             is_other_provider,
             ..*self
         }))
@@ -354,6 +359,7 @@ impl Outgoing {
             deadline: None,
             timeout: None,
             client: ClientTerms::default(),
+            write: None,
             client_scheme: arrival.caller.scheme,
             is_from_http1: false,
             arrival,

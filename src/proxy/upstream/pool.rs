@@ -127,6 +127,8 @@ struct Group {
     queue: Arc<PermitQueue>,
     /// One permit per abandoned request that is kept open. Half of `permits` remain for clients that wait.
     witnesses: Arc<Semaphore>,
+    /// One permit per write that keeps one of `permits` after its timeout. They take at most a quarter.
+    late_writes: FairSemaphore<Owner>,
     long_lived: LongLivedLimit,
     /// Shared by all groups of the worker.
     large_reads: Option<FairSemaphore<Owner>>,
@@ -155,6 +157,10 @@ impl Group {
         let witnesses = match &strict {
             Some(strict) if own_limit.is_some() => strict.witnesses.clone(),
             _ => Arc::new(Semaphore::new(permits.available_permits() / 2)),
+        };
+        let late_writes = match &strict {
+            Some(strict) if own_limit.is_some() => strict.late_writes.clone(),
+            _ => FairSemaphore::new(permits.available_permits() / 4, 0),
         };
         let long_lived = match &strict {
             Some(strict) => strict.long_lived.clone(),
@@ -190,6 +196,7 @@ impl Group {
             permits,
             queue,
             witnesses,
+            late_writes,
             idle: Mutex::default(),
             survives_streams: AtomicBool::new(false),
         }

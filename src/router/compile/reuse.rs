@@ -53,7 +53,7 @@ impl<'a> Reusable<'a> {
         let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
         let services = rule.auth_services().map(|service| &service.upstream.name);
         let serves_hits_for = self.compiler.source.document.serves_hits_for(route);
-        let has_same_cache = rule.has_cached_upstream == self.compiler.has_cached_upstream(route)
+        let has_same_cache = rule.purged_upstreams == self.compiler.cached_services.purged_through(route)
             && rule.cache.as_ref().is_none_or(|cache| cache.serves_hits_for == serves_hits_for);
         let is_unchanged = has_same_keys
             && has_same_cache

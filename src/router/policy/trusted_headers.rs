@@ -105,12 +105,12 @@ fn access_headers(route: &Route) -> impl Iterator<Item = &String> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Service<'c> {
+pub(super) enum Service<'c> {
     Address(String, u16),
     EndpointSet(&'c str),
 }
 
-fn services(upstream: &Upstream) -> impl Iterator<Item = Service<'_>> {
+pub(super) fn services(upstream: &Upstream) -> impl Iterator<Item = Service<'_>> {
     let set = upstream.endpoint_set.iter().map(|name| Service::EndpointSet(name.as_str()));
     upstream.endpoints.iter().map(address).chain(set)
 }

@@ -2,7 +2,6 @@
 
 use super::names::Names;
 use super::quotas::kind_of;
-use crate::action::Action;
 use crate::amount::{Decimal, Unit};
 use crate::cost::Cost;
 use crate::diagnostic::Expected;
@@ -46,11 +45,9 @@ pub(super) fn check(
         findings.key_warning(&path.key(key), format!("`{key}` has no effect {reason}."));
     };
     let is_late = route.meter.is_some() || charges.iter().any(|charge| matches!(charge.cost, Cost::Late(_)));
-    let mut upstreams = route.action.iter().flat_map(Action::upstreams);
-    let may_purge = upstreams.any(|name| names.cached_upstreams.contains(name.as_str()));
     for (key, is_set) in [
         ("refund_on", route.refund_on.is_some()),
-        ("on_disconnect", route.on_disconnect.is_some() && !may_purge),
+        ("on_disconnect", route.on_disconnect.is_some() && !names.has_cache),
     ] {
         if is_set && !is_late && !has_period {
             warn_of_no_effect(key, "without a calendar quota, a late cost or a meter");

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::action::Action;
 use crate::configuration::PartialConfiguration;
 use crate::identity::Login;
-use crate::ids::UpstreamName;
 use crate::quota::Quota;
 use crate::route::Route;
 use crate::section::Partial;
@@ -15,8 +13,8 @@ pub(super) struct Names<'a> {
     pub upstreams: BTreeSet<&'a str>,
     /// Those with `protocol: tcp`.
     pub tcp_upstreams: BTreeSet<&'a str>,
-    /// Those of the routes with `cache`.
-    pub cached_upstreams: BTreeSet<&'a str>,
+    /// Whether any route has `cache`.
+    pub has_cache: bool,
     pub issuers: BTreeSet<&'a str>,
     /// The issuers that have `login`.
     pub logins: BTreeMap<&'a str, &'a Login>,
@@ -37,13 +35,7 @@ impl<'a> Names<'a> {
                 .filter(|it| it.protocol == Some(Protocol::Tcp))
                 .filter_map(|it| Some(it.name.as_ref()?.as_str()))
                 .collect(),
-            cached_upstreams: configuration
-                .routes
-                .iter()
-                .filter(|route| matches!(route.cache, Some(Some(_))))
-                .flat_map(|route| route.action.iter().flat_map(Action::upstreams))
-                .map(UpstreamName::as_str)
-                .collect(),
+            has_cache: configuration.routes.iter().any(|route| matches!(route.cache, Some(Some(_)))),
             issuers: issuers.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             logins: issuers
                 .iter()

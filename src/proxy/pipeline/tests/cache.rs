@@ -1,8 +1,9 @@
-//! Which requests get a cached response, and how concurrent misses are coalesced.
+//! Which requests get a cached response, what a write purges, and how concurrent misses are coalesced.
 
 use futures_util::future::join_all;
+use state::cache_purges::{GroupId, Selection};
 
-use super::callers::{bearer, behind_a_proxy, get, route_of};
+use super::callers::{bearer, behind_a_proxy, get, route_in, route_of};
 use super::*;
 
 const OPEN: &str = "access: public, cache: {key: all, keep_for: 1m}";
@@ -262,14 +263,142 @@ async fn a_write_succeeds_after_one_second_if_its_purge_is_not_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotent_post_is_cached_by_its_body() {
-    let mut client = connect(&format!("{OPEN}, idempotent: true"), always!(200)).await;
+async fn an_idempotent_post_with_a_lifetime_is_cached_by_its_body() {
+    let keys = format!("{OPEN}, idempotent: true");
+    let mut client = connect(&keys, always!(200 "cache-control: max-age=60")).await;
     let other = POST.replace("\r\nhi", "\r\nho");
     let typed = POST.replace("content-length", "content-type: text/plain\r\ncontent-length");
 
     let statuses = send_all(&mut client, &[POST, &other, &typed, POST, &other]).await;
 
     assert_eq!(statuses, [STORED, STORED, STORED, HIT, HIT]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idempotent_post_without_a_lifetime_is_a_write() {
+    let mut client = connect(&format!("{OPEN}, idempotent: true"), always!(200 "etag: \"1\"")).await;
+    let read = get("").replace("/v1", "/v1/a");
+    let query = POST.replace("POST", "QUERY");
+
+    let statuses = send_all(&mut client, &[&read, &query, &query, POST, POST, &read]).await;
+
+    let forwarded = "fwd=miss; detail=no-lifetime";
+    assert_eq!(statuses, [STORED, STORED, HIT, forwarded, forwarded, STORED]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vary_that_the_route_adds_is_in_the_key() {
+    let requests = ["x-theme: dark\r\n", "x-theme: light\r\n", "x-theme: dark\r\n"];
+    for (edit, expected) in [
+        ("add: {vary: X-Theme}", [STORED, STORED, HIT]),
+        ("set: {vary: 'accept, x-theme'}", [STORED, STORED, HIT]),
+        ("always: {vary: '*'}", ["fwd=miss; detail=vary"; 3]),
+    ] {
+        let mut client = connect(&format!("{OPEN}, headers: {{response: {{{edit}}}}}"), always!(200)).await;
+        assert_eq!(get_all(&mut client, &requests).await, expected, "{edit}");
+    }
+}
+
+/// Each request takes 2 s, and purges the group `a`.
+const SLOW_WRITE: Script =
+    |_, _| UpstreamAction::RespondAfter(2 * SECOND, response!(200 "cache-group-invalidation: \"a\""));
+
+/// The upstreams whose group `a` the node purges within the next two minutes, once for each log entry.
+async fn purged_upstreams(client: &Client) -> Vec<String> {
+    let purged = Mutex::new(Vec::new());
+    let proposals = client.gateway.cache.propose_purges(|purge| {
+        for selection in &purge.0 {
+            match selection {
+                Selection::Upstream { upstream, group } if *group == Some(GroupId::of(b"a")) => {
+                    purged.lock().push(upstream.to_string());
+                }
+                other => panic!("{other:?} was purged"),
+            }
+        }
+        std::future::ready(Ok(()))
+    });
+    tokio::time::timeout(120 * SECOND, proposals).await.expect_err("it never returns");
+    purged.into_inner()
+}
+
+fn delete(headers: &str) -> String {
+    get(headers).replace("GET", "DELETE")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_purges_the_cached_upstreams_that_have_its_endpoint() {
+    let reads = format!("{{name: reads, match: {{path: /reads}}, upstream: blue, {OPEN}}}");
+    for (upstream, expected) in [("again", &["blue"][..]), ("green", &[])] {
+        let writes = format!("{{name: v1, match: {{path: /v1}}, upstream: {upstream}, access: public}}");
+        let mut client = Client::connect_to(SLOW_WRITE, route_of(&[&writes, &reads])).await;
+
+        client.request(&delete("")).await;
+
+        assert_eq!(purged_upstreams(&client).await, expected, "{upstream}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_purges_after_its_timeout() {
+    for keys in ["timeout: 1s", "total_timeout: 1s", "timeout: 1s, on_disconnect: cancel"] {
+        let mut client = connect(&format!("{OPEN}, {keys}"), SLOW_WRITE).await;
+
+        assert_eq!(client.outcome(&delete("")).await, "504");
+
+        assert_eq!(purged_upstreams(&client).await, ["blue"], "{keys}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_purges_after_its_client_has_given_up() {
+    const GRPC: &str = "content-type: application/grpc\r\n";
+    let with_deadline = format!("{GRPC}grpc-timeout: 500m\r\n");
+    for request in [POST.to_owned(), delete(GRPC), delete(&with_deadline)] {
+        let client = connect(&format!("{OPEN}, idempotent: true"), SLOW_WRITE).await;
+        let mut writer = client.another().await;
+
+        writer.send(&request).await;
+        sleep(SECOND).await;
+        drop(writer);
+
+        assert_eq!(purged_upstreams(&client).await, ["blue"], "{request}");
+        assert!(!client.seen()[0].contains("grpc-timeout"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_without_a_response_drops_only_its_url_and_is_not_awaited_for_ever() {
+    let script: Script = |connection, request| match (connection, request) {
+        (0, 2) => UpstreamAction::RespondAfter(WEEK, OK),
+        _ => UpstreamAction::Respond(OK),
+    };
+    let mut client = connect(&format!("{OPEN}, timeout: 1s"), script).await;
+    let reads = [get(""), get("").replace("/v1", "/v1/other")];
+    send_all(&mut client, &[&reads[0], &reads[1]]).await;
+
+    assert_eq!(client.outcome(&delete("")).await, "504");
+
+    assert_eq!(send_all(&mut client, &[&reads[0], &reads[1]]).await, [STORED, HIT]);
+    let timed_out = Instant::now();
+    client.gateway.detached.finished().await;
+    assert!((59..=60).contains(&timed_out.elapsed().as_secs()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_tenants_late_writes_leave_connections_and_a_share_to_the_others() {
+    let rule = route_in(
+        "upstreams: {blue: {endpoints: 'http://blue.test', connections_max: 16, long_lived_max: 0}}\n\
+         issuers: {dev: {issuer: i, audiences: [a], keys: [{kid: k, algorithm: HS256, secret: {file: s}}]}}\n\
+         routes: [{name: v1, match: {path: /v1}, upstream: blue, access: {issuers: [dev]}, cache: {}, timeout: 1s}]",
+    );
+    let mut client = Client::connect_to(|_, _| UpstreamAction::RespondAfter(WEEK, OK), rule).await;
+
+    for (tenant, writes, expected) in [("busy", 20, 2), ("quiet", 1, 3)] {
+        for _ in 0..writes {
+            assert_eq!(client.outcome(&delete(&user(tenant, "1"))).await, "504");
+        }
+        assert_eq!(client.gateway.detached.permits().usage().used, expected, "after the writes of {tenant}");
+    }
 }
 
 /// Sends five requests at once. Returns their statuses, and the seconds until the last response.

@@ -49,6 +49,14 @@ async fn the_ids_of_a_load_balancer_are_not_part_of_the_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_vary_that_the_route_adds_keeps_visitors_apart() {
+    let keys = format!("{OPEN}, headers: {{response: {{add: {{vary: cookie}}}}}}");
+    let mut client = connect(&keys, responds!(200 "public")).await;
+    let requests = [(1, "cookie: a=1\r\n"), (2, "cookie: a=1\r\n"), (2, "cookie: a=2\r\n")];
+    assert_eq!(statuses(&mut client, &requests).await, "200 200 503");
+}
+
+#[tokio::test(start_paused = true)]
 async fn anonymous_callers_share_a_public_response_by_url_and_vary() {
     let mut client = connect(OPEN, responds!(200 "public\r\nvary: X-Theme")).await;
     let requests = [

@@ -1,5 +1,6 @@
 //! Records a failed attempt against whichever side has caused it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::response::Parts;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{AttemptContext, FailedAttempt};
 use crate::upstream::endpoints::Operation;
-use crate::upstream::give_up::SentRequest;
+use crate::upstream::give_up::{FollowUp, SentRequest};
 use crate::upstream::pool::SendError;
 use crate::upstream::response_head::ResponseHead;
 
@@ -133,16 +134,29 @@ impl AttemptContext<'_> {
         // The expiry of a deadline for all attempts leaves no time for another.
         let mut is_final = self.outgoing.deadline.is_some();
 
-        if self.cause_of_timeout() == Cause::Client {
-            self.give_up(sent, attempts);
-        } else {
+        if self.cause_of_timeout() == Cause::Upstream {
             self.record_missed_timeout(&mut sent, waited);
             // Nor does a retry help if the request is slow rather than the endpoint.
             is_final = is_final || !sent.connection.is_hanging(waited);
+            self.await_late_purge(sent);
+        } else if matches!(self.client.follow_up, FollowUp::Finish) {
+            self.record_give_up(&sent, attempts);
+            self.await_late_purge(sent);
+        } else {
+            self.give_up(sent, attempts);
         }
 
         let rejection = Rejection::UpstreamSlow { upstream: self.upstream.name.clone(), waited };
         Box::new(FailedAttempt { rejection, unsent: None, was_closed: false, is_final, address })
+    }
+
+    /// A write that has timed out may still take effect. An incomplete one is cancelled.
+    fn await_late_purge(&self, sent: SentRequest) {
+        if let Some(write) = &self.outgoing.write
+            && self.end.result() == Some(Ok(()))
+        {
+            Arc::clone(write).await_late_response(sent.connection);
+        }
     }
 
     /// The upstream has missed `timeout`. A queue or an earlier attempt may have left this endpoint only a part

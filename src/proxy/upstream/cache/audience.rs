@@ -39,7 +39,7 @@ impl Audience {
     pub fn of(bound: &UpstreamBound) -> Option<Arc<Self>> {
         let rule = bound.admitted().rule();
         let is_write = || !head::is_safe(bound.admitted().received().method());
-        let uses_cache = rule.has_cached_upstream && (rule.cache.is_some() || is_write());
+        let uses_cache = rule.has_cached_upstream() && (rule.cache.is_some() || is_write());
         if !uses_cache && rule.route.stale_if_error.is_none() {
             return None;
         }
@@ -79,6 +79,11 @@ impl Audience {
 
     pub(super) fn upstream(&self) -> &UpstreamName {
         &self.rule.upstreams[self.upstream_index].name
+    }
+
+    /// The upstreams whose responses this request purges if it is a write.
+    pub(super) fn purged_upstreams(&self) -> &[UpstreamName] {
+        self.rule.purged_upstreams.get(self.upstream_index).map_or(&[], |names| &names[..])
     }
 
     pub(super) fn is_partitioned(&self) -> bool {

@@ -1,7 +1,7 @@
 //! A fill: the upstream request of a miss, whose response is stored if it may be.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -238,7 +238,7 @@ impl Fill {
     }
 
     fn placement(&self, status: StatusCode, headers: &HeaderMap) -> Result<(Slot, Freshness), NotStored> {
-        let freshness = Freshness::of(&self.audience.rule, status, headers, self.wall())?;
+        let freshness = Freshness::of(&self.audience.rule, &self.method, status, headers, self.cache.wall())?;
         Ok((self.key.slot_for(&freshness, &self.audience, &self.request)?, freshness))
     }
 
@@ -272,7 +272,7 @@ impl Fill {
             headers.insert(header::CONTENT_LENGTH, HeaderValue::from(response.body().len()));
         }
         if !headers.contains_key(header::DATE)
-            && let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.wall()))
+            && let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.cache.wall()))
         {
             headers.insert(header::DATE, date);
         }
@@ -315,10 +315,6 @@ impl Fill {
 
     fn skip_waiting(&self) {
         self.flight.skip_waiting(Unshared::Unusable, self.cache.0.clock.boot());
-    }
-
-    fn wall(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.cache.0.clock.wall().0)
     }
 }
 

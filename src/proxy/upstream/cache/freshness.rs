@@ -3,8 +3,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
 use message::header_values;
 use router::RouteRule;
 use router::policy::sticky_cookie;
@@ -71,15 +71,18 @@ impl Freshness {
     /// `now` stands in for a missing `Date`.
     pub fn of(
         rule: &RouteRule,
+        method: &Method,
         status: StatusCode,
         headers: &HeaderMap,
         now: SystemTime,
     ) -> Result<Self, NotStored> {
         let directives = Directives::parse(headers).ok_or(NotStored::NoStore)?;
         check_storable(rule, status, headers, &directives)?;
-        let vary = vary(headers).ok_or(NotStored::Vary)?;
+        let vary = vary(rule, headers).ok_or(NotStored::Vary)?;
 
-        let keep_for = rule.route.cache.as_ref().and_then(|cache| cache.keep_for);
+        // Only the upstream knows whether a POST writes, and a hit would keep the next one from it.
+        let is_post = method == Method::POST;
+        let keep_for = rule.route.cache.as_ref().and_then(|cache| cache.keep_for).filter(|_| !is_post);
         let age = Duration::from_secs(cache_control::age_s(headers));
         let mut fresh_for = match (lifetime(&directives, headers, now), keep_for) {
             (Some(lifetime), _) => lifetime.saturating_sub(age),
@@ -89,14 +92,14 @@ impl Freshness {
         if status.is_server_error() {
             fresh_for = fresh_for.min(SERVER_ERROR_LIFETIME_MAX);
         }
-        if fresh_for.is_zero() && !has_validator(headers) {
+        if fresh_for.is_zero() && (is_post || !has_validator(headers)) {
             return Err(NotStored::Expired);
         }
 
         // Express sends `public, max-age=0` with every file, even after the application's own login check.
         let visibility = if directives.has("private") {
             Visibility::Private
-        } else if (directives.has("public") || directives.has("s-maxage")) && !fresh_for.is_zero() {
+        } else if directives.allows_sharing() && !fresh_for.is_zero() {
             Visibility::Public
         } else {
             Visibility::Unspecified
@@ -144,8 +147,9 @@ pub(super) fn sets_cookie(rule: &RouteRule, headers: &HeaderMap) -> bool {
 }
 
 /// The names in `Vary`, and those that the response depends on although the upstream has not listed them.
-fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
+fn vary(rule: &RouteRule, headers: &HeaderMap) -> Option<Vec<HeaderName>> {
     let mut names = cache_control::vary(headers)?;
+    names.extend(added_vary(rule)?);
     if headers.contains_key(header::CONTENT_ENCODING) {
         names.push(header::ACCEPT_ENCODING);
     }
@@ -156,6 +160,17 @@ fn vary(headers: &HeaderMap) -> Option<Vec<HeaderName>> {
     names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     names.dedup();
     Some(names)
+}
+
+/// The names that the route adds to `Vary` on the upstream's behalf. `None`: a response may depend on any header.
+pub(super) fn added_vary(rule: &RouteRule) -> Option<Vec<HeaderName>> {
+    rule.route.added_vary()?.iter().map(|name| name.parse().ok()).collect()
+}
+
+/// Whether the upstream allows its response to be reused for some time.
+pub(super) fn states_lifetime(headers: &HeaderMap, now: SystemTime) -> bool {
+    let Some(directives) = Directives::parse(headers) else { return false };
+    !directives.forbids_storing() && lifetime(&directives, headers, now).is_some_and(|it| !it.is_zero())
 }
 
 /// The lifetime that the response states. An invalid one counts as zero.
@@ -243,7 +258,8 @@ mod tests {
         route.cache = Some(Box::new(config::cache::Cache { key: Vec::new(), keep_for }));
         let rule = RouteRule::closed(route, state::ids::Revision(1));
         let status = StatusCode::from_u16(status).expect("a status");
-        Freshness::of(&rule, status, &headers(lines), SystemTime::UNIX_EPOCH).map(|it| it.fresh_for.as_secs())
+        Freshness::of(&rule, &Method::GET, status, &headers(lines), SystemTime::UNIX_EPOCH)
+            .map(|it| it.fresh_for.as_secs())
     }
 
     #[test]

@@ -53,13 +53,13 @@ impl ResponseCache {
         if !view.trusts(rule.serves_hits_for) {
             return Ok(Some(Lookup::Bypass(Bypass::NoViewLease)));
         }
-        let is_query = cache_bypass::is_query(&outgoing.rule.route, outgoing.request.method());
-        if let Some(bypass) = bypass(outgoing, is_query) {
+        let has_keyed_body = cache_bypass::may_be_query(&outgoing.rule.route, outgoing.request.method());
+        if let Some(bypass) = bypass(outgoing, has_keyed_body) {
             return Ok(Some(Lookup::Bypass(bypass)));
         }
 
         let mut body = None;
-        if is_query {
+        if has_keyed_body {
             body = Some(ReplayableBody::buffer(&mut outgoing.body, REQUEST_BODY_BYTES_MAX).await?);
         }
         let key = RequestKey::new(rule, audience, outgoing, body.as_ref().map(ReplayableBody::as_bytes));
@@ -159,7 +159,7 @@ impl ResponseCache {
     }
 }
 
-fn bypass(outgoing: &Outgoing, is_query: bool) -> Option<Bypass> {
+fn bypass(outgoing: &Outgoing, has_keyed_body: bool) -> Option<Bypass> {
     let request = &outgoing.request;
     if outgoing.upgrade.is_some() {
         return Some(Bypass::Stream);
@@ -168,7 +168,7 @@ fn bypass(outgoing: &Outgoing, is_query: bool) -> Option<Bypass> {
         return Some(bypass);
     }
 
-    let bytes_max = if is_query { REQUEST_BODY_BYTES_MAX } else { 0 };
+    let bytes_max = if has_keyed_body { REQUEST_BODY_BYTES_MAX } else { 0 };
     let fits = outgoing.body.size_hint().exact().is_some_and(|bytes| bytes <= bytes_max);
     if fits { None } else { Some(Bypass::Body) }
 }

@@ -64,23 +64,25 @@ impl PurgeQueue {
         backlog.is_some_and(|backlog| backlog.oldest_first.len() >= OWNER_GROUPS_MAX)
     }
 
-    /// Queues the groups at once. The result is whether the cluster has confirmed all of them.
+    /// Queues the groups at once, for each upstream. The result is whether the cluster has confirmed all of them.
     pub fn push(
         &self,
         owner: Owner,
-        upstream: &UpstreamName,
-        groups: Vec<GroupId>,
+        upstreams: &[UpstreamName],
+        groups: &[GroupId],
     ) -> impl Future<Output = bool> + use<> {
-        let selection = |group| Selection::Upstream { upstream: upstream.clone(), group };
         let mut backlogs = self.backlogs.lock();
-        let confirmations: Vec<_> = if backlogs.len + groups.len() > GROUPS_MAX {
-            vec![backlogs.push(None, selection(None))]
-        } else {
-            groups
-                .into_iter()
-                .map(|group| backlogs.push(Some(owner.clone()), selection(Some(group))))
-                .collect()
-        };
+        let mut confirmations = Vec::new();
+        for upstream in upstreams {
+            let selection = |group| Selection::Upstream { upstream: upstream.clone(), group };
+            if backlogs.len + groups.len() > GROUPS_MAX {
+                confirmations.push(backlogs.push(None, selection(None)));
+                continue;
+            }
+            for group in groups {
+                confirmations.push(backlogs.push(Some(owner.clone()), selection(Some(*group))));
+            }
+        }
         self.pushed.notify_one();
 
         async move {
@@ -188,8 +190,8 @@ mod tests {
 
     fn push(queue: &PurgeQueue, client: &str, groups: Range<usize>) -> Owner {
         let owner = Owner::Client(client.into());
-        let groups = groups.map(|number| GroupId::of(&number.to_le_bytes())).collect();
-        drop(queue.push(owner.clone(), &UpstreamName::parse("shop").expect("a name"), groups));
+        let groups: Vec<_> = groups.map(|number| GroupId::of(&number.to_le_bytes())).collect();
+        drop(queue.push(owner.clone(), &[UpstreamName::parse("shop").expect("a name")], &groups));
         owner
     }
 

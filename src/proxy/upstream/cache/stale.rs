@@ -236,7 +236,8 @@ impl StaleAccess {
             return None;
         }
 
-        let StalePolicy { visibility, usable_for, vary } = StalePolicy::of(headers)?;
+        let StalePolicy { visibility, usable_for, mut vary } = StalePolicy::of(headers)?;
+        vary.extend(freshness::added_vary(&self.audience.rule)?);
         let keep_for = self.keep_for.min(usable_for);
         match (visibility, &self.shared) {
             (Visibility::Public, Some((audience, request))) => {

@@ -68,6 +68,11 @@ enum Slot {
     LongLived { _permit: Box<LongLivedPermit> },
 }
 
+/// See [`PooledConnection::outlive_timeout`].
+pub(crate) struct LatePermit {
+    _permit: Option<Permit<Owner>>,
+}
+
 impl PooledConnection {
     /// Boxed, because it is part of the response, which is moved many times on its way to the client.
     pub(super) fn new(
@@ -184,6 +189,18 @@ impl PooledConnection {
     /// The permission to keep this request open without its client. `None`: the pool needs the connection.
     pub fn witness_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.group.witnesses).try_acquire_owned().ok()
+    }
+
+    /// The permission to keep this request open after its timeout, within `owner`'s share. An HTTP/1.1
+    /// connection moves to `long_lived_max` if it can. `None`: the pool needs the connection.
+    pub(crate) fn outlive_timeout(&mut self, owner: &Owner) -> Option<LatePermit> {
+        if matches!(self.transport, Transport::Http1(_))
+            && let Some(permit) = self.group.long_lived.try_acquire(owner)
+        {
+            self.slot = Slot::LongLived { _permit: Box::new(permit) };
+            return Some(LatePermit { _permit: None });
+        }
+        Some(LatePermit { _permit: Some(self.group.late_writes.try_acquire_share(owner)?) })
     }
 
     /// The client gave up before the response.

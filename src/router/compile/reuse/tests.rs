@@ -37,6 +37,8 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("b:1", "a:1", "plain token mirrored guarded"),
     ("upstream: b", "upstream: copy", "token mirrored"),
     ("upstream: b", "upstream: guard", "token guarded"),
+    // Writes through the other routes of that service now purge.
+    ("quotas: [q]}", "quotas: [q], cache: {}}", "plain mirrored guarded"),
     ("audiences: api", "audiences: other", "token"),
     ("10001", "10002", ""),
     ("{web:", "{other:", "ordered"),
@@ -75,9 +77,10 @@ fn describe(published: &Published) -> Vec<String> {
             assert!(Arc::ptr_eq(&access.verifiers, &published.verifiers));
         }
         let limits: Vec<_> = rule.pre_auth_charges.buckets.iter().map(|charge| charge.quota.limit).collect();
-        let targets = (&rule.route, &rule.upstreams, &rule.mirror, &rule.forward_auth);
+        let targets =
+            (&rule.route, &rule.upstreams, &rule.mirror, &rule.forward_auth, &rule.purged_upstreams);
         let policies = (limits, &rule.flags, &rule.cors, &rule.ip_restrictions, &rule.responses);
-        let headers = (&rule.lookalikes, &rule.edits, &rule.decision_headers);
+        let headers = (&rule.lookalikes, &rule.edits, &rule.decision_headers, &rule.caller_headers);
         format!("{targets:?} {policies:?} {headers:?}")
     };
     published.rules.iter().map(of_rule).collect()
