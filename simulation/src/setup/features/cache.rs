@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use config::cache::{Cache, CacheKeyPart};
+use config::cost::OnDisconnect;
 
 use super::draft::Draft;
 use super::upstream_failures::{action, reader, upstream};
 use crate::history::cache::{ITEM, ITEM_HEADER};
+use crate::history::script::Failure;
 use crate::machine::random::Random;
 use crate::setup::client::{ClientPlan, Input, ResponsePlan, every};
 
@@ -14,6 +16,7 @@ const READS: &str = "catalog";
 const WRITES: &str = "catalog-writes";
 
 /// Two tenants read a few items, and one of them writes. Reads are slow, so that purges overtake their fills.
+/// In half of the plans, no client gets the response to its write: it disconnects, or a timeout expires first.
 pub fn add_cache(draft: &mut Draft, random: &mut Random) -> Option<()> {
     let client = draft.copy_client_of(random, |_, _| true)?;
     let sharing = random.pick(&[CacheKeyPart::Caller, CacheKeyPart::Tenant, CacheKeyPart::All]).clone();
@@ -28,7 +31,20 @@ pub fn add_cache(draft: &mut Draft, random: &mut Random) -> Option<()> {
         route.charges.clear();
         route.cache = Some(Box::new(cache.clone()));
     })?;
-    draft.copy_route(READS, WRITES, "", |route| route.cache = None)?;
+
+    // A missed `timeout` would count against the endpoints, which the reads need.
+    let has_late_writes = random.one_in(2);
+    draft.copy_route(READS, WRITES, "", |route| {
+        route.cache = None;
+        route.on_disconnect = OnDisconnect::Finish;
+        route.total_timeout = has_late_writes.then_some(Duration::from_millis(300));
+    })?;
+    let (method, responses) = if has_late_writes {
+        let failures = vec![Failure::Disconnect, Failure::Deadline];
+        ("DELETE", ResponsePlan { time_ms: (400, 700), headers_percent: Some(100), failures })
+    } else {
+        ("PUT", ResponsePlan::default())
+    };
 
     let items = Input { name: ITEM.to_owned(), values: vec!["a".to_owned(), "b".to_owned()] };
     let reader = ClientPlan {
@@ -40,9 +56,9 @@ pub fn add_cache(draft: &mut Draft, random: &mut Random) -> Option<()> {
     };
     draft.add_client(ClientPlan {
         route: WRITES.to_owned(),
-        method: "PUT".to_owned(),
+        method: method.to_owned(),
         rate: every(*random.pick(&[170, 900])),
-        responses: ResponsePlan::default(),
+        responses,
         ..reader.clone()
     });
     draft.add_client(ClientPlan { tenant: "neighbour".to_owned(), rate: every(210), ..reader.clone() });
