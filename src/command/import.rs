@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use api::keys::{CREATE_KEY, CreateKeyRequest};
+use config::suppression::Suppressions;
 use gateway_io::{bounded_read, note};
 use http::StatusCode;
 use importers::kong::ImportedKey;
 use importers::{Imported, Note, SourceFile, envoy, kong, litellm};
+use router::lint::Lints;
+use router::policy::expressions::Programs;
 use serde::Serialize;
 
 use super::client::{AdminArgs, report_unconfirmed};
@@ -32,8 +35,8 @@ enum ImportSource {
         /// Store the consumers' API keys in the cluster, instead of printing the configuration.
         #[arg(long)]
         create_keys: bool,
-        /// Make the routes accept only the API keys of this file's workspace. Use it both with and
-        /// without --create-keys.
+        /// Make the routes accept only the API keys of this file, as if it had `_workspace: default`. Use it
+        /// both with and without --create-keys.
         #[arg(long)]
         isolate_workspace: bool,
         #[command(flatten)]
@@ -131,11 +134,31 @@ fn print_warnings(imported: &Imported) -> Vec<String> {
 }
 
 fn print_conversion(imported: &Imported, format: Format) -> Result<(), CommandError> {
-    print::result(
-        format,
-        &Conversion { text: &imported.text, warnings: print_warnings(imported) },
-        &imported.text,
-    )
+    let mut warnings = print_warnings(imported);
+    for warning in unsafe_settings(&imported.text) {
+        note!("{warning}");
+        warnings.push(warning);
+    }
+    print::result(format, &Conversion { text: &imported.text, warnings }, &imported.text)
+}
+
+/// A warning for each hole of the source file that the conversion has kept. `check` and `apply` reject them.
+fn unsafe_settings(text: &str) -> Vec<String> {
+    let Ok(checked) = config::gateway::parse(text) else { return Vec::new() };
+    let configuration = checked.value;
+    let programs = Programs::compile(configuration.expressions());
+    let suppressions = Suppressions::read(text, &configuration.routes);
+    let lints = Lints::of(&configuration, &programs, checked.warnings, &suppressions);
+
+    let warnings = lints.unsafe_settings.iter().map(|finding| {
+        let warning = format!(
+            "warning: `check` and `apply` reject the result until you fix this, or add the line \
+             `# suppress-warning: ID`: {}",
+            finding.summary()
+        );
+        config::printable::line(&warning).into_owned()
+    });
+    warnings.collect()
 }
 
 /// Continues after a key that the cluster rejects, and then exits with 1.

@@ -30,18 +30,17 @@ use crate::{Imported, Note, SourceFile, output};
 
 const DEFAULT_WORKSPACE: &str = "default";
 
-/// Returns the configuration, and the API keys, which the cluster stores separately.
+/// Returns the configuration, and the API keys, which the cluster stores separately. A file that names its
+/// workspace is [isolated](import_isolated).
 ///
 /// # Errors
 /// If a value has the wrong type, or refers to an entity that is not in the file.
 pub fn import(file: &SourceFile) -> Result<(Imported, Vec<ImportedKey>)> {
-    convert(file, None)
+    if file.root().get("_workspace").is_set() { import_isolated(file) } else { convert(file, None) }
 }
 
-/// Like [`import`], but the keys get a scope that names the file's workspace, and the routes require it.
-///
-/// This is not the default, because the routes would reject the keys from an earlier plain import, which lack
-/// that scope.
+/// Like [`import`], but the keys get a scope that names the file's workspace, and the routes require it. Kong
+/// accepts a key only in its own workspace, whereas a cluster has one set of keys.
 ///
 /// # Errors
 /// See [`import`].
@@ -94,23 +93,6 @@ struct Draft {
 impl Converter<'_> {
     fn warn(&mut self, item: &Item<'_>, message: impl Into<String>) {
         self.warnings.push(item.note(message));
-    }
-
-    /// Kong accepts a key only in its own workspace, whereas a cluster has one set of keys.
-    fn warn_of_shared_keys(&mut self) {
-        let workspace = self.entities.root.get("_workspace");
-        let is_default = workspace.is_null() || matches!(workspace.text(), Ok(Some(DEFAULT_WORKSPACE)));
-        if is_default || self.workspace_scope.is_some() {
-            return;
-        }
-
-        self.warn(
-            &workspace,
-            "API keys are valid in the whole cluster, so imported workspaces accept each other's keys. \
-             To keep them apart, import the configuration and the keys of every workspace with \
-             --isolate-workspace. If the keys are already stored, first delete them with `quorumgate key \
-             delete`.",
-        );
     }
 
     fn name(&mut self, section: &'static str, wanted: &str) -> String {

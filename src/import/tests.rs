@@ -48,6 +48,7 @@ fn a_plugin_that_is_not_fully_converted_closes_its_route() {
         "{name: ip-restriction, config: {deny: [10.0.0.300]}}",
         "{name: request-termination, config: {status_code: 200, trigger: x-stop}}",
         "{name: response-transformer, config: {remove: {json: [password]}}}",
+        "{name: response-transformer, config: {add: {headers: ['Cache-Control:public']}}}",
         "{name: request-transformer, config: {add: {headers: ['x-a:$(headers.b)']}}}",
     ] {
         let imported = with_plugins(plugins, "");
@@ -291,6 +292,19 @@ fn a_model_list_keeps_its_accounts_prices_and_fallbacks() {
     assert!(is_closed(&litellm::import(&guarded, None, &[], |_| None).expect("it converts")));
 }
 
+#[test]
+fn a_restriction_of_litellm_closes_the_route() {
+    let list = "model_list: [{model_name: a, litellm_params: {model: openai/a}}]";
+    for (settings, expected) in [
+        ("general_settings: {allowed_ips: [10.0.0.1]}", true),
+        ("litellm_settings: {callbacks: [langfuse, hide_secrets]}", true),
+        ("litellm_settings: {callbacks: [langfuse]}", false),
+    ] {
+        let imported = litellm::import(&file(&format!("{list}\n{settings}")), None, &[], |_| None);
+        assert_eq!(is_closed(&imported.expect("it converts")), expected, "{settings}");
+    }
+}
+
 fn workspace(name: &str) -> SourceFile {
     file(&format!(
         "_format_version: '3.0'
@@ -302,9 +316,13 @@ consumers: [{{username: ann, keyauth_credentials: [{{key: a-key-of-more-than-20-
 }
 
 #[test]
-fn an_isolated_workspace_requires_a_scope_that_only_its_keys_have() {
-    for (name, scope) in [("shop", "workspace!shop"), ("null", "workspace!default")] {
-        let (imported, keys) = kong::import_isolated(&workspace(name)).expect("it converts");
+fn a_workspace_requires_a_scope_that_only_its_keys_have() {
+    for (converted, scope) in [
+        (kong::import(&workspace("shop")), "workspace!shop"),
+        (kong::import(&workspace("default")), "workspace!default"),
+        (kong::import_isolated(&workspace("null")), "workspace!default"),
+    ] {
+        let (imported, keys) = converted.expect("it converts");
         assert!(!is_closed(&imported));
         assert_has(&imported, &[&format!("scopes: [{scope:?}]")]);
         assert_eq!(keys[0].scopes, [scope]);
@@ -312,10 +330,16 @@ fn an_isolated_workspace_requires_a_scope_that_only_its_keys_have() {
 }
 
 #[test]
-fn a_workspace_that_is_not_isolated_accepts_stored_keys_and_gets_a_warning() {
-    let (imported, keys) = kong::import(&workspace("shop")).expect("it converts");
-    assert_has(&imported, &["--isolate-workspace"]);
+fn a_file_without_a_workspace_accepts_every_stored_key() {
+    let (imported, keys) = kong::import(&workspace("null")).expect("it converts");
     assert!(keys[0].scopes.is_empty() && !imported.text.contains("scopes"));
+}
+
+#[test]
+fn a_partial_file_opens_no_route_that_a_global_plugin_may_protect() {
+    let tags = "_info: {select_tags: [shop]}";
+    assert!(is_closed(&with_plugins("", tags)));
+    assert!(!is_closed(&with_plugins("{name: key-auth}", tags)));
 }
 
 const ANONYMOUS: &str = "{name: key-auth, config: {anonymous: guest}}";

@@ -136,7 +136,6 @@ impl<'a> Converter<'a> {
             }
         }
         required.extend(self.workspace_scope.clone());
-        self.warn_of_shared_keys();
 
         Ok(json!({
             "api_keys": true,

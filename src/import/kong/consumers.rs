@@ -121,7 +121,6 @@ impl<'a> Converter<'a> {
             return Ok(());
         }
 
-        self.warn_of_shared_keys();
         let name = self.name("keys", tenant);
         if secret.len() < 20 {
             self.warn(

@@ -110,12 +110,6 @@ impl<'a> Entities<'a> {
     pub fn read(root: &Item<'a>, warnings: &mut Vec<Note>) -> Result<Self> {
         root.reject_others(&format!("{SECTIONS} {UNCONVERTED_SECTIONS}"))?;
         warnings.extend(root.unconverted(SECTIONS)?);
-        let tags = root.get("_info").get("select_tags");
-        if tags.is_set() {
-            warnings.push(tags.note(
-                "The file has only the entities with these tags. Check that no global plugin is missing.",
-            ));
-        }
 
         let services = Table::new(root.get("services").items()?)?;
         let mut routes = Vec::new();

@@ -105,6 +105,7 @@ impl<'a> Converter<'a> {
 
         let mut rank = matching::add_conditions(item, entities.is_legacy, &mut draft)?;
         self.add_plugins(index, &protocols, &mut draft)?;
+        block_if_plugins_may_be_missing(&entities.root, &mut draft);
 
         let mut forwarding = Forwarding::default();
         if !draft.route["respond"].is_null() {
@@ -113,6 +114,8 @@ impl<'a> Converter<'a> {
             let base = self.add_upstream(service, get("preserve_host").flag_or(false)?, &mut draft)?;
             let is_buffered = get("request_buffering").flag_or(true)? && has_protocol("http https");
             draft.route["request_buffering"] = json!(is_buffered.then_some(true));
+            // Kong passes no other upgrade, and the gateway checks nothing after one.
+            draft.route["upgrades"] = json!(["websocket"]);
             if get("path_handling").text()? == Some("v1") && !base.ends_with('/') {
                 self.warn(&get("path_handling"), "Paths are joined with a slash, as with v0.");
             }
@@ -284,6 +287,19 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+    }
+}
+
+/// A file with `select_tags` has only some of Kong's entities, so a global plugin may protect a route that
+/// seems to be public.
+fn block_if_plugins_may_be_missing(root: &Item<'_>, draft: &mut Draft) {
+    let tags = root.get("_info").get("select_tags");
+    if tags.is_set() && draft.route["access"].is_string() && draft.route["respond"].is_null() {
+        draft.block(
+            &tags,
+            "The file has only the entities with these tags. Add any global plugin that it lacks, and \
+             remove `select_tags`.",
+        );
     }
 }
 

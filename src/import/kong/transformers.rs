@@ -31,7 +31,11 @@ impl<'a> Converter<'a> {
         }
 
         for (name, value) in added.iter().chain(&replaced) {
-            if !removed.contains_key(name) && added.get(name) != replaced.get(name) {
+            let is_conditional = !removed.contains_key(name) && added.get(name) != replaced.get(name);
+            let is_default = is_conditional && added.contains_key(name);
+            if is_default && side == "response" && name == "cache-control" && !value.contains("no-store") {
+                draft.block(config, "A default Cache-Control would replace the service's `private`.");
+            } else if is_conditional {
                 self.warn(
                     config,
                     format!("The header {name} is now always set, whether or not the {side} has it."),

@@ -7,9 +7,14 @@ use super::price_file::PriceFile;
 use super::providers::Upstreams;
 use super::{Environment, MODELS_MAX, fallbacks, left_out, variable_of};
 use crate::output::{self, distinct};
-use crate::source::{Item, Result};
+use crate::source::{Item, Result, is_among};
 use crate::warning_groups::WarningKind;
 use crate::{Imported, Note};
+
+/// The callbacks of LiteLLM that reject or redact a request.
+const FILTERING_CALLBACKS: &str = "presidio hide_secrets llamaguard_moderations llmguard_moderations \
+    openai_moderations google_text_moderation lakera_prompt_injection aporia_prompt_injection \
+    detect_prompt_injection blocked_user_check banned_keywords";
 
 pub(super) fn import<'a>(
     root: &Item<'a>,
@@ -206,13 +211,26 @@ fn route(root: &Item<'_>, deployments: &[Deployment<'_>], warnings: &mut Vec<Not
         "meter": {"api": distinct(deployments.iter().flat_map(|it| it.apis))},
         "quotas": ["budget"],
     });
-    let guardrails = root.get("guardrails").or(root.get("litellm_settings").get("guardrails"));
-    if !guardrails.is_set() {
-        return route;
-    }
+    let Some(restriction) = unconverted_restriction(root) else { return route };
 
-    let reason =
-        guardrails.note("Guardrails are not converted, so the route responds with 503 until you edit it.");
+    let reason = restriction
+        .note("This restriction is not converted, so the route responds with 503 until you edit it.");
     warnings.push(reason.clone().of_kind(WarningKind::NotServed));
     output::closed_route(&route, &[reason])
+}
+
+/// A setting with which LiteLLM rejects or filters requests that have a valid key.
+fn unconverted_restriction<'a>(root: &Item<'a>) -> Option<Item<'a>> {
+    let settings = root.get("litellm_settings");
+    let general = root.get("general_settings");
+    let mut candidates = vec![root.get("guardrails")];
+    candidates
+        .extend(["guardrails", "blocked_user_list", "banned_keywords_list"].map(|key| settings.get(key)));
+    candidates.extend(["allowed_ips", "allowed_routes"].map(|key| general.get(key)));
+
+    let callbacks = settings.get("callbacks").items().unwrap_or_default();
+    candidates.extend(callbacks.into_iter().filter(|callback| {
+        callback.text().is_ok_and(|name| name.is_some_and(|name| is_among(name, FILTERING_CALLBACKS)))
+    }));
+    candidates.into_iter().find(Item::is_set)
 }
