@@ -2,6 +2,7 @@
 
 pub mod alias;
 pub(crate) mod check;
+pub mod foreign_syntax;
 pub mod gateway;
 pub(crate) mod lint;
 mod misplaced_keys;

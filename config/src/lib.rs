@@ -37,7 +37,7 @@ pub use sections::{
 use sections::{configuration, limit, matching};
 
 mod files;
-pub use files::{alias, gateway, node, suppression};
+pub use files::{alias, foreign_syntax, gateway, node, suppression};
 use files::{check, lint, spelling, variables};
 
 mod output;

@@ -54,19 +54,20 @@ fn route_settings_that_miss_their_purpose_are_warnings() {
         ["body_bytes_max: @", "'0'", "`0B`", "0B"],
         ["body_bytes_max: @", "128", "megabytes", "128MiB"],
         ["match: {path: /, hosts: [a, @]}", "_", "hosts[1]", "b"],
-        ["match: {path: @}", "'/(a|b)'", "{regex: …}", "{regex: '/(a|b)'}"],
+        ["match: {path: @}", "'/(a|b)'", "{regex: \"/(a|b).*\"}", "{regex: '/(a|b)'}"],
         ["match: {path: {regex: '/a/@'}}", "*", "only slashes", ".*"],
         ["match: {path: {regex: '/a@'}}", "\\?b=1", "`match.query`", ""],
         ["match: {path: /, headers: {accept: '@'}}", "~*json", "literally", "*/*"],
         ["match: {path: /, headers: {@: a}}", "X-Request-Id", "removes", "x-id"],
         ["match: {path: /, headers: {upgrade: websocket}}@", "", "`upgrades", ", upgrades: websocket"],
         ["access: {api_keys: true, scopes: @}", "'a,b'", "as a list", "[a, b]"],
-        ["headers: {request: {remove: x-@}}", "*", "each header", "a"],
+        ["respond: {status: 200}, headers: {response: {remove: x-@}}", "*", "each header", "a"],
         ["headers: {response: {@}}", "set: {server: ''}", "`remove`", "remove: server"],
         ["headers: {request: {set: {x-a: @}}}", "$remote_addr", "{client_address}", "~/a"],
         ["headers: {request: {set: {x-a: @}}}", "$scheme", "receive `x-forwarded-for`", "a"],
         ["ip_restriction: {allow: 10.0.0.0/8, deny: ['::1', @]}", "0.0.0.0/0", "precedence", "10.0.0.0/9"],
-        ["ip_restriction: {deny: [0.0.0.0/0@]}", "", "IPv6", ", '::/0'"],
+        ["ip_restriction: {allow: 10.0.0.0/8, deny: @}", "0.0.0.0", "single address", "10.0.0.1"],
+        ["ip_restriction: {deny: [192.0.2.7@]}", ", 0.0.0.0", "single address", ""],
         ["ip_restriction: {allow: 0.0.0.0@}", "", "single address", "/0"],
         ["cors: {origins: 'https://a', expose: '*', credentials: @}", "true", "each header", "false"],
         ["cors: {origins: 'https://a', headers: '@'}", "x-*", "each header", "*"],
@@ -78,6 +79,26 @@ fn route_settings_that_miss_their_purpose_are_warnings() {
     ];
 
     assert_advice("warning", of_route, &cases);
+}
+
+#[test]
+fn protections_that_admit_too_much_are_unsafe() {
+    let cases = [
+        ["headers: {request: {remove: x-@}}", "*", "each header", "a"],
+        ["headers: {response: {remove: x-@}}", "*", "each header", "a"],
+        ["ip_restriction: {deny: [0.0.0.0/0@]}", "", "IPv6", ", '::/0'"],
+        ["ip_restriction: {deny: [0.0.0.0@, '::/0']}", "", "single address", "/0"],
+        ["ip_restriction: {deny: [0.0.0.0/0, '::@']}", "", "single address", "/0"],
+    ];
+    assert_advice("error", of_route, &cases);
+
+    let defaults =
+        ["route_defaults: {headers: {request: {remove: x-@}}}\nroutes: []", "*", "each header", "a"];
+    let top_level = ["ip_restriction: {deny: [0.0.0.0/0@]}\nroutes: []", "", "IPv6", ", '::/0'"];
+    assert_advice("error", of_gateway, &[defaults, top_level]);
+
+    let copied = of_route("forward_auth: {upstream: u, path: /verify, method: GET, copy_headers: x-auth-*}");
+    assert!(copied.contains("error: routes[0].forward_auth.copy_headers"), "{copied}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorumgate_config::diagnostic::Severity;
 use quorumgate_config::export::to_yaml;
 use quorumgate_config::gateway::{GatewayConfiguration, parse};
 
@@ -196,6 +197,18 @@ fn a_wildcard_that_takes_hosts_from_a_protected_route_gets_a_warning() {
     for matches in ["path: /", "path: /, hosts: '*.example'"] {
         let route = format!("match: {{{matches}}}, upstream: shop");
         assert!(warnings(&text(&[&passthrough("'*.id.example'")], &[&route])).contains("skip the checks"));
+    }
+}
+
+#[test]
+fn a_wildcard_is_unsafe_only_if_it_leads_to_the_endpoint_of_the_protected_route() {
+    let elsewhere = text(&[&passthrough("'*.id.example'")], &["match: {path: /}, upstream: shop"]);
+    let same = elsewhere.replace("http://shop", "https://10.0.0.6:8443");
+    let named = same.replace("*.id.example", "a.id.example");
+
+    for (text, expected) in [(elsewhere, false), (same, true), (named, false)] {
+        let findings = parse(&text).expect(&text).warnings;
+        assert_eq!(findings.iter().any(|it| it.severity == Severity::Unsafe), expected, "{text}");
     }
 }
 

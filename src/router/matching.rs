@@ -6,7 +6,7 @@
 //! table            the route table
 //! ambiguous_paths  rejects ambiguous paths that an upstream could read as another route's
 //! explain          why one route wins and the others do not
-//! lint             warns of routes that never win or can be bypassed
+//! lint             finds routes that never win or can be bypassed
 //! ```
 
 pub mod ambiguous_paths;

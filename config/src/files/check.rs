@@ -10,7 +10,6 @@ mod contracts;
 mod costs;
 mod descriptors;
 mod expressions;
-mod fall_through;
 mod fallbacks;
 mod listeners;
 mod meters;
@@ -57,7 +56,6 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     meters::check(configuration, &names, findings);
     fallbacks::check(configuration, &names, findings);
     reservations::check(configuration, &names, findings);
-    fall_through::check(configuration, &names, findings);
 }
 
 fn check_issuers(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {

@@ -28,6 +28,8 @@ use crate::yaml::Node;
 pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<Diagnostic> {
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::GATEWAY, &mut findings);
+    literals::check_protections(tree, &mut findings);
+    literals::check_conditions(&configuration.routes, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
     auth_services::check(tree, configuration, &mut findings);
     cache::check(configuration, &mut findings);

@@ -58,9 +58,13 @@ impl Suppressions {
 
     fn id_of(&self, diagnostic: &Diagnostic) -> Option<String> {
         let Diagnostic { severity, path, found, expected, .. } = diagnostic;
-        // A warning about all routes reports an incomplete analysis, which can hide any other warning.
-        (*severity != Severity::Error && path != "routes")
-            .then(|| self.id(path, &format!("{found}{expected}")))
+        let has_id = match severity {
+            Severity::Error => false,
+            Severity::Unsafe => true,
+            // A warning about all routes reports an incomplete analysis, which can hide any other warning.
+            Severity::Warning => path != "routes",
+        };
+        has_id.then(|| self.id(path, &format!("{found}{expected}")))
     }
 
     /// FNV-1a, because users store IDs, and the standard library's hash can change between releases.

@@ -1,141 +1,156 @@
 //! Finds routes that are valid, but do not get the requests that they were written for. Pure.
 //!
 //! It builds example requests from the routes, and looks them up in the real route table. So precedence is
-//! defined in one place, and every warning comes with a request that shows the problem. The examples are a
-//! sample: a conflict on an unusual path can go unnoticed.
+//! defined in one place, and every finding has a request that shows the problem. The examples are a sample: a
+//! conflict on an unusual path can go unnoticed.
+//!
+//! A finding is an unsafe setting if its request avoids a protection and reaches the protected service.
+//! Otherwise it is a warning.
 
 mod detours;
 mod example;
-mod ordered;
+mod fall_through;
+mod missed_requests;
+mod precedence;
 mod protection;
+mod redirects;
+mod report;
 mod reverse_rewrite;
 mod subject;
+mod upstream_paths;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
 
 use config::action::Action;
-use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic};
-use config::listener::Listener;
-use config::path::{Path, PathPattern};
+use config::diagnostic::{Diagnostic, Severity};
+use config::gateway::GatewayConfiguration;
 use config::route::Route;
-use message::paths;
 
 use self::example::Example;
+use self::report::Report;
 use self::subject::Subject;
-use crate::matching::entry::{Candidate, HostFit};
 use crate::matching::table::Table;
+use crate::matching::table::variants::service_numbers;
 
 /// Bounds the analysis, which is quadratic in the routes that overlap. A step is about one comparison of two
 /// routes.
 const STEPS_MAX: usize = 20_000_000;
 /// The steps that building one example request counts as.
 const EXAMPLE_STEPS: usize = 20;
-/// Redirects by one route that count as a loop.
-const REDIRECTS_MAX: usize = 8;
+/// In [`Subject::services`], whatever is behind the proxy that calls the quota service.
+const BEHIND_QUOTA_SERVICE: usize = usize::MAX;
 
-/// At most one warning per route, without positions.
-pub fn warnings(listeners: &[Listener], routes: &[Route]) -> Vec<Diagnostic> {
-    Analysis::new(listeners, routes, STEPS_MAX).run()
-}
-
-/// Like [`warnings`], but continues past a suppressed warning, which therefore does not hide the route's next
-/// one.
-pub fn warnings_except(
-    listeners: &[Listener],
-    routes: &[Route],
+/// At most one finding per route, without positions: an unsafe setting if the route has one. The analysis
+/// continues past a suppressed finding, which therefore does not hide the route's next one.
+pub fn findings(
+    configuration: &GatewayConfiguration,
     is_suppressed: &dyn Fn(&Diagnostic) -> bool,
 ) -> Vec<Diagnostic> {
-    let mut analysis = Analysis::new(listeners, routes, STEPS_MAX);
-    analysis.is_suppressed = is_suppressed;
-    analysis.run()
+    Analysis::new(configuration, is_suppressed, STEPS_MAX).run()
 }
 
 struct Analysis<'a> {
     subjects: Vec<Subject<'a>>,
     /// Its values are indexes in `subjects`.
     table: Table<usize>,
-    rewriters: detours::Rewriters<'a>,
+    /// The same routes in one tree, whatever their listeners. It only finds routes that overlap.
+    by_path: Table<usize>,
+    rewriters: detours::Rewriters,
+    /// The highest priority of a route with an upstream.
+    top_priority: i16,
     steps_left: Cell<usize>,
-    is_suppressed: &'a dyn Fn(&Diagnostic) -> bool,
+    report: Report<'a>,
 }
 
 impl<'a> Analysis<'a> {
-    fn new(listeners: &[Listener], routes: &'a [Route], steps: usize) -> Self {
-        let table = Table::with_listeners(listeners, routes.iter().zip(0..));
-        let subject = |(index, route): (usize, &'a Route)| {
-            let mut subject = Subject::new(index, route);
-            subject.entry.position = table.is_ordered(&route.matches).then_some(index);
-            subject
-        };
+    fn new(
+        configuration: &'a GatewayConfiguration,
+        is_suppressed: &'a dyn Fn(&Diagnostic) -> bool,
+        steps: usize,
+    ) -> Self {
+        let routes = &configuration.routes;
+        let table = Table::with_listeners(&configuration.listeners, routes.iter().zip(0..));
+        let forwarding = routes.iter().filter(|route| route.upstreams().next().is_some());
+        let top_priority = forwarding.map(|route| route.priority).max();
+
+        let numbers = service_numbers(&configuration.upstreams);
+        let mut subjects = Vec::new();
+        for (index, route) in routes.iter().enumerate() {
+            let services = if is_approval(route, top_priority.is_some()) {
+                vec![BEHIND_QUOTA_SERVICE]
+            } else {
+                route.upstreams().filter_map(|name| numbers.get(name.as_str()).copied()).collect()
+            };
+            subjects.push(Subject::new(index, route, table.is_ordered(&route.matches), services));
+        }
+
         Self {
-            subjects: routes.iter().enumerate().map(subject).collect(),
+            rewriters: detours::rewriters(&subjects),
+            subjects,
             table,
-            rewriters: detours::rewriters(routes),
+            by_path: Table::new(routes.iter().zip(0..)),
+            top_priority: top_priority.unwrap_or_default(),
             steps_left: Cell::new(steps),
-            is_suppressed: &|_: &Diagnostic| false,
+            report: Report::new(is_suppressed),
         }
     }
 
-    fn run(&self) -> Vec<Diagnostic> {
-        let mut by_route = BTreeMap::new();
+    fn run(self) -> Vec<Diagnostic> {
         for subject in &self.subjects {
-            if self.is_exhausted() || by_route.len() > DIAGNOSTICS_MAX {
+            if self.is_exhausted() || self.report.is_full() {
                 break;
             }
-            if subject.entry.position.is_some() {
-                by_route.extend(self.check_ordered(subject).map(|warning| (subject.index, warning)));
-                continue;
-            }
-
-            let own = self
-                .never_wins(subject)
-                .or_else(|| self.stops_short(subject))
-                .or_else(|| self.open_over_http(subject))
-                .or_else(|| self.open_through_rewrite(subject))
-                .or_else(|| self.loops(subject));
-            if let Some(warning) = own {
-                by_route.insert(subject.index, warning);
-            }
-
-            self.add_bypasses(subject, &mut by_route);
-            if let Some(warning) = self.loses_to_prefix(subject) {
-                by_route.entry(subject.index).or_insert(warning);
-            }
+            self.check(subject);
         }
 
-        let mut warnings = Vec::new();
-        if self.is_exhausted() {
-            warnings.push(Diagnostic::warning_at(
-                "routes",
-                "Too many routes overlap, so only some were checked for conflicts.",
-                "give the routes distinct hosts or path prefixes, or select upstreams with `partition`",
-            ));
-        }
-        warnings.extend(by_route.into_values());
-        warnings
+        let mut findings = Vec::from_iter(self.is_exhausted().then(|| self.incomplete()));
+        findings.extend(self.report.finish());
+        findings
     }
 
-    /// Checks in both directions whether the subject and an overlapping route bypass each other's
-    /// protections. A route that already has a warning keeps it.
-    fn add_bypasses(&self, subject: &Subject<'a>, by_route: &mut BTreeMap<usize, Diagnostic>) {
-        let has_other_protections = |other: &Route| {
-            self.spend(protection::comparison_steps(subject.route, other));
-            protection::missing(subject.route, other).or(protection::missing(other, subject.route)).is_some()
-        };
+    /// The first finding of each severity is kept, so the checks that explain the most come first.
+    fn check(&self, subject: &Subject<'a>) {
+        self.check_virtual_hosts(subject);
+        self.check_foreign_syntax(subject);
+        self.check_never_wins(subject);
+        self.check_paths_below(subject);
+        self.check_detours(subject);
+        self.check_loop(subject);
 
-        for other in self.rivals(subject, has_other_protections) {
+        let rivals = self.rivals(subject, |other| {
+            self.spend(protection::comparison_steps(subject.route, other.route));
+            protection::missing(subject, other).or(protection::missing(other, subject)).is_some()
+                || subject.redirects_to_https() != other.redirects_to_https()
+                || fall_through::is_less_restricted(other, subject)
+        });
+        self.check_fall_through(subject, &rivals);
+        for other in rivals.into_iter().filter(|other| other.is_ordered() == subject.is_ordered()) {
+            // The other route does not find this one if its own path is shorter.
             for (protected, open) in [(subject, other), (other, subject)] {
-                if by_route.len() <= DIAGNOSTICS_MAX && !by_route.contains_key(&protected.index) {
-                    by_route.extend(self.bypass(protected, open).map(|warning| (protected.index, warning)));
-                }
+                self.check_bypass(protected, open);
+                self.check_https_redirect(protected, open);
             }
         }
+        self.check_loss_to_prefix(subject);
     }
 
-    /// `None` if the warning is suppressed.
-    fn report(&self, warning: Diagnostic) -> Option<Diagnostic> {
-        (!(self.is_suppressed)(&warning)).then_some(warning)
+    /// The routes that were not compared may have any hole, unless they all admit the same requests.
+    fn incomplete(&self) -> Diagnostic {
+        let sentence = "Too many routes overlap, so only some were checked for conflicts.";
+        let help = "give the routes distinct hosts or path prefixes, or select upstreams with `partition`";
+
+        let first = self.subjects.iter().find(|subject| !subject.services.is_empty());
+        let differs = |subject: &Subject<'_>, first: &Subject<'_>| {
+            protection::missing(subject, first).or(protection::missing(first, subject)).is_some()
+                || subject.redirects_to_https()
+                || fall_through::is_less_restricted(first, subject)
+                || fall_through::is_less_restricted(subject, first)
+        };
+        if first.is_some_and(|first| self.subjects.iter().any(|subject| differs(subject, first))) {
+            Diagnostic::unsafe_at("routes", sentence, help)
+        } else {
+            Diagnostic::warning_at("routes", sentence, help)
+        }
     }
 
     fn spend(&self, steps: usize) {
@@ -146,6 +161,15 @@ impl<'a> Analysis<'a> {
         self.steps_left.get() == 0
     }
 
+    /// Whether it is worth looking for a request that `open` takes from `protected`.
+    fn should_compare(&self, protected: &Subject<'_>, open: &Subject<'_>) -> bool {
+        let worst =
+            if protection::may_expose(protected, open) { Severity::Unsafe } else { Severity::Warning };
+        !self.is_exhausted()
+            && self.report.wants(protected, worst)
+            && !self.report.is_accepted(protected, open)
+    }
+
     /// The route that gets the request.
     fn winner(&self, example: &Example<'_>) -> Option<&Subject<'a>> {
         let (found, compared) =
@@ -154,142 +178,13 @@ impl<'a> Analysis<'a> {
         found.best.map(|best| &self.subjects[best.entry.value])
     }
 
-    /// Warns if other routes get all requests of this one.
-    fn never_wins(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
-        let mut first = None;
-        let mut priority = subject.route.priority;
-        for example in Example::all(subject, subject, &subject.paths) {
-            let winner = self.winner(&example)?;
-            if winner.index == subject.index || !subject.implies_conditions_of(winner) || self.is_exhausted()
-            {
-                return None;
-            }
-            priority = priority.max(winner.route.priority);
-            first.get_or_insert((example, winner));
-        }
-        let (example, winner) = first?;
-        let mut sentence =
-            format!("Route {subject} never gets a request. {}", describe_loss(&example, winner, subject));
-        if let Some(missing) = protection::missing(subject.route, winner.route) {
-            sentence += &format!(" Route {winner} {missing}.");
-        }
-        self.report(
-            subject.warning(sentence, format!("{}, or remove route {subject}", outrank(subject, priority))),
-        )
+    fn is_winner(&self, subject: &Subject<'_>, example: &Example<'_>) -> bool {
+        self.winner(example).is_some_and(|winner| winner.index == subject.index)
     }
 
-    /// Warns of a regular expression that never wins on some host, because of that host's route for the
-    /// prefix around it.
-    fn loses_to_prefix(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
-        let Route { matches, priority, .. } = subject.route;
-        if !matches!(matches.path, Path::Regex(_)) {
-            return None;
-        }
-        let is_prefix = |other: &Route| {
-            matches!(other.matches.path, Path::Prefix(_))
-                && other.priority == *priority
-                && !other.matches.hosts.is_empty()
-        };
-        self.rivals(subject, is_prefix).into_iter().take_while(|_| !self.is_exhausted()).find_map(|prefix| {
-            let example = Example::all(subject, prefix, &subject.paths).next()?;
-            self.winner(&example)
-                .filter(|it| it.index == prefix.index && subject.implies_conditions_of(prefix))?;
-            let loss = describe_loss(&example, prefix, subject);
-            let sentence =
-                format!("Route {subject} loses to a wider route on the host {}. {loss}", example.host);
-            let help = format!("{}, or limit its `match.hosts` to other hosts", outrank(subject, *priority));
-            self.report(subject.warning(sentence, help))
-        })
-    }
-
-    /// Warns of a regular expression that was probably meant to match the paths below it too, as in nginx and
-    /// Kong.
-    fn stops_short(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
-        let path = &subject.route.matches.path;
-        let regex = path.text();
-        if !matches!(path, Path::Regex(_)) || regex.ends_with('$') {
-            return None;
-        }
-        let below = [format!("{}/x", subject.paths.first()?.trim_end_matches('/'))];
-        if subject.matches_path(&below[0]) {
-            return None;
-        }
-        let examples = || Example::all(subject, subject, &below).take_while(|_| !self.is_exhausted());
-        let mut winners = BTreeSet::new();
-        let exposed = examples().filter_map(|example| {
-            let winner = self.winner(&example).filter(|winner| winners.insert(winner.index))?;
-            let missing = protection::missing(subject.route, winner.route)?;
-            Some(format!("{example} goes to route {winner}, which {missing}"))
-        });
-        let mut outcomes: Vec<String> = exposed.collect();
-        if outcomes.is_empty() {
-            if !regex.ends_with('/') {
-                return None;
-            }
-            outcomes.push(format!("{} does not match route {subject}", examples().next()?));
-        }
-
-        let covers = |suffix: &&str| {
-            PathPattern::parse(&format!("{regex}{suffix}")).is_ok_and(|it| it.is_match(&below[0]))
-        };
-        let fix = match ["(/.*)?", ".*"].into_iter().find(covers) {
-            Some(suffix) => format!("append `{suffix}`"),
-            None => "end each alternative with `.*`".to_owned(),
-        };
-        let report = |outcome: String| {
-            self.report(subject.warning(
-                format!("A regular expression must match the whole path, so {outcome}."),
-                format!("{fix} to match the paths below it too, or append `$` if this is intended"),
-            ))
-        };
-        outcomes.into_iter().find_map(report)
-    }
-
-    /// Warns of a redirect whose target the same route redirects again.
-    fn loops(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
-        let Route { action: Action::Redirect(redirect), matches, .. } = subject.route else { return None };
-        // Another port, or a host that the route does not name, may be another server.
-        if redirect.port.is_some() || (redirect.host.is_some() && matches.hosts.is_empty()) {
-            return None;
-        }
-        // The new query may be what ends the loop.
-        let adds_query =
-            matches!(&redirect.path, Some(config::action::NewPath::Template(new)) if !new.query().is_empty());
-        if adds_query && !matches.query.is_empty() {
-            return None;
-        }
-
-        // Follows the redirects of an example request for as long as this route matches them.
-        let first = Example::all(subject, subject, &subject.paths).next()?;
-        let mut next = first.clone();
-        for _ in 0..REDIRECTS_MAX {
-            if self.winner(&next)?.index != subject.index {
-                return None;
-            }
-            next.scheme = redirect.scheme.unwrap_or(next.scheme);
-            next.host = redirect.host.as_deref().unwrap_or(next.host);
-            if redirect.status <= 303 {
-                next.method = "GET";
-            }
-            if let Some(new) = &redirect.path {
-                next.path = paths::rewrite(new, &matches.path, &next.path);
-            }
-        }
-
-        let help = if next.scheme == first.scheme {
-            "narrow `match` so that it excludes the target, or add a route for the target"
-        } else {
-            "add `scheme: http` to `match`"
-        };
-        self.report(subject.warning(
-            format!("Route {subject} matches its own target, so {first} is redirected forever."),
-            help,
-        ))
-    }
-
-    /// The routes that pass `is_rival`, and whose paths can overlap the subject's, and are no longer. In
+    /// The other routes that pass `is_rival`, and whose paths can overlap the subject's, and are no longer. In
     /// configuration order.
-    fn rivals(&self, subject: &Subject<'_>, is_rival: impl Fn(&Route) -> bool) -> Vec<&Subject<'a>> {
+    fn rivals(&self, subject: &Subject<'_>, is_rival: impl Fn(&Subject<'a>) -> bool) -> Vec<&Subject<'a>> {
         let matches = &subject.route.matches;
         let has_exact_hosts =
             !matches.hosts.is_empty() && !matches.hosts.iter().any(|host| host.starts_with('*'));
@@ -297,13 +192,13 @@ impl<'a> Analysis<'a> {
         let mut rivals = Vec::new();
         let mut consider = |entry: usize| {
             self.spend(1);
-            let other = &self.subjects[self.table.entries[entry].value];
-            if is_rival(other.route) {
+            let other = &self.subjects[self.by_path.entries[entry].value];
+            if other.index != subject.index && is_rival(other) {
                 rivals.push(other);
             }
         };
 
-        for bucket in self.table.buckets_along(&matches.path) {
+        for bucket in self.by_path.buckets_along(&matches.path) {
             self.spend(1);
             if has_exact_hosts {
                 let lists = matches.hosts.iter().flat_map(|host| bucket.of_host(host));
@@ -317,43 +212,13 @@ impl<'a> Analysis<'a> {
         rivals.dedup_by_key(|rival| rival.index);
         rivals
     }
+}
 
-    /// Warns if `open` takes requests from `protected`, and is not written as an exception to it.
-    fn bypass(&self, protected: &Subject<'_>, open: &Subject<'_>) -> Option<Diagnostic> {
-        let missing = protection::missing(protected.route, open.route)?;
-        // `open` takes nothing if it loses even with the closest possible host.
-        let at_best = Candidate::new(&open.entry, HostFit::EXACT, "GET");
-        if self.is_exhausted() || at_best.compare(&Candidate::of_any_host(&protected.entry)).0.is_gt() {
-            return None;
-        }
-
-        self.spend(open.hosts.len() * protected.hosts.len());
-        let hosts = open.common_hosts(protected);
-        if hosts.iter().all(|host| protection::is_exception(open, protected, host)) {
-            return None;
-        }
-
-        // The warning needs a request that both routes match, and that `open` wins.
-        self.spend(EXAMPLE_STEPS * (protected.paths.len() + open.paths.len()));
-        let paths = protected.common_paths(open);
-        let example =
-            Example::all(protected, open, &paths).take_while(|_| !self.is_exhausted()).find(|example| {
-                self.winner(example).is_some_and(|winner| winner.index == open.index)
-                    && !protection::is_exception(open, protected, example.host)
-            })?;
-
-        let mut help = outrank(protected, open.route.priority);
-        if open.host_fit(example.host) < protected.host_fit(example.host) {
-            help = format!("list the hosts of route {open} in its `match.hosts`, or {help}");
-        }
-        if open.route.priority == protected.route.priority && !protected.is_within(open) {
-            help += &format!("; if this is intended, {}", outrank(open, protected.route.priority));
-        }
-        let sentence = format!("Route {protected} can be bypassed through route {open}, which {missing}.");
-        self.report(
-            protected.warning(format!("{sentence} {}", describe_loss(&example, open, protected)), help),
-        )
-    }
+/// Whether the route's response tells the proxy that calls the quota service to forward the request.
+fn is_approval(route: &Route, any_route_forwards: bool) -> bool {
+    let names_quota_service = route.matches.listeners.iter().any(|name| name.as_str() == "quota-service");
+    matches!(&route.action, Action::Respond(it) if it.status == 200 && it.body.is_empty())
+        && (names_quota_service || !any_route_forwards)
 }
 
 fn describe_loss(example: &Example<'_>, winner: &Subject<'_>, loser: &Subject<'_>) -> String {
@@ -363,7 +228,7 @@ fn describe_loss(example: &Example<'_>, winner: &Subject<'_>, loser: &Subject<'_
 
 /// How to put a route ahead of those with this priority.
 fn outrank(subject: &Subject<'_>, priority: i16) -> String {
-    if subject.entry.position.is_some() {
+    if subject.is_ordered() {
         format!("move route {subject} before the other route")
     } else if priority < Route::PRIORITY_MAX {
         format!("give route {subject} `priority: {}`", priority + 1)

@@ -15,14 +15,15 @@ fn a_change_with_warnings_is_applied_unless_they_are_denied() {
     // given a file with a dead route, and one whose warning only the cluster can give
     let cluster = Cluster::start(1, GATEWAY);
     let folder = cluster.folder.path();
-    let dead = GATEWAY.replace("priority: 1, ", "");
+    let dead = GATEWAY.to_owned()
+        + "  - {name: old, match: {path: {regex: /v./old}}, upstream: echo, access: public}\n";
     std::fs::write(folder.join("dead.yaml"), &dead).expect("written");
     std::fs::write(folder.join("stops.yaml"), GATEWAY.replace(", forward_credential: true", ""))
         .expect("written");
 
     // when warnings are denied, then each command fails, and nothing changes
     assert_eq!(quorumgate(folder, &["check", "dead.yaml", "--deny-warnings"]).status.code(), Some(1));
-    for (file, warning) in [("dead.yaml", "dead.yaml:4:19: warning"), ("stops.yaml", "stops forwarding")] {
+    for (file, warning) in [("dead.yaml", "dead.yaml:5:17: warning"), ("stops.yaml", "stops forwarding")] {
         for command in [&["plan"][..], &["apply"], &["apply", "--if-changed"]] {
             let output = cluster.run(&[command, &[file, "--deny-warnings"]].concat());
             assert_eq!(output.status.code(), Some(2), "{output:?}");
@@ -38,6 +39,24 @@ fn a_change_with_warnings_is_applied_unless_they_are_denied() {
     assert_eq!(String::from_utf8_lossy(&applied.stderr).matches("never gets a request").count(), 1);
     let posted = request(cluster.nodes[0].admin, "POST", "/v1/config", &[], &dead).expect("the node runs");
     assert!(posted.json()["warnings"][0].to_string().contains("never gets a request"), "{posted:?}");
+}
+
+#[test]
+fn a_bypassed_route_is_rejected_until_its_finding_is_suppressed() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let folder = cluster.folder.path();
+    let bypassed = GATEWAY.replace("priority: 1, ", "");
+    std::fs::write(folder.join("next.yaml"), &bypassed).expect("written");
+
+    let rejected = cluster.run(&["apply", "next.yaml"]);
+    let printed = String::from_utf8_lossy(&rejected.stderr);
+    assert!(!rejected.status.success() && printed.contains("`priority: 1`"), "{rejected:?}");
+    assert_eq!(cluster.status(0)["revision"], 1);
+
+    let (_, id) = printed.split_once("[ID ").expect("an ID");
+    std::fs::write(folder.join("next.yaml"), format!("{bypassed}# suppress-warning: {}\n", &id[..16]))
+        .expect("written");
+    assert!(ok(&cluster.run(&["apply", "next.yaml"])).contains("revision 2"));
 }
 
 #[test]

@@ -7,13 +7,39 @@ const KONG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/import/kong.
 /// The upstream responds with the request that it received.
 fn start() -> Cluster {
     let echo = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
-    let gateway = ok(&quorumgate(".".as_ref(), &["import", "kong", KONG]));
+    let gateway = with_holes_accepted(ok(&quorumgate(".".as_ref(), &["import", "kong", KONG])));
     Cluster::start(1, &gateway.replace("127.0.0.1:9000", &echo.address.to_string()))
+}
+
+/// Suppresses the unsafe settings, so that the gateway behaves exactly as Kong did. `check` shows one per route.
+fn with_holes_accepted(mut gateway: String) -> String {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for _ in 0..10 {
+        std::fs::write(folder.path().join("gateway.yaml"), &gateway).expect("written");
+        let checked = quorumgate(folder.path(), &["check", "gateway.yaml"]);
+        if checked.status.success() {
+            return gateway;
+        }
+
+        let printed = String::from_utf8([checked.stdout, checked.stderr].concat()).expect("UTF-8");
+        for rest in printed.split("[ID ").skip(1) {
+            gateway += &format!("\n# suppress-warning: {}", &rest[..16]);
+        }
+    }
+    panic!("`check` still rejects {gateway}");
 }
 
 fn send(cluster: &Cluster, method: &str, path: &str, headers: &[(&str, &str)]) -> Response {
     let body = if method == "POST" { "12345" } else { "" };
     request(cluster.nodes[0].http, method, path, headers, body).expect("a response")
+}
+
+#[test]
+fn the_import_names_a_hole_that_kong_had() {
+    let imported = quorumgate(".".as_ref(), &["import", "kong", KONG]);
+    let printed = String::from_utf8_lossy(&imported.stderr);
+    let mut rejected = printed.lines().filter(|line| line.contains("`check` and `apply` reject"));
+    assert!(rejected.any(|line| line.contains("/files/orders`")), "{printed}");
 }
 
 #[test]

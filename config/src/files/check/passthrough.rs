@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::names::Names;
-use crate::action::Scheme;
+use crate::action::{Action, Scheme};
 use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::findings::{Findings, ValuePath};
-use crate::ids::{ListenerName, RouteName};
+use crate::ids::{ListenerName, RouteName, UpstreamName};
 use crate::listener::Listener;
 use crate::route::{Access, Match, Route};
 use crate::section::{Partial, Section};
-use crate::tcp_route::covering_hosts;
+use crate::tcp_route::{TcpAction, covering_hosts};
 
 /// The indexes of the TCP routes, by listener and then by host.
 type Passthroughs<'a> = BTreeMap<&'a ListenerName, BTreeMap<&'a str, usize>>;
@@ -36,12 +36,13 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
                 name: route.name.as_ref()?.as_str(),
                 matches,
                 is_protected: is_protected(route),
+                upstreams: route.action.iter().flat_map(Action::upstreams).collect(),
             })
         });
         let routes: Vec<HttpRoute<'_>> = routes.collect();
 
         check_named_hosts(&routes, hosts, findings);
-        check_wildcards(&routes, hosts, findings);
+        check_wildcards(configuration, &routes, hosts, findings);
         if let Some(settings) = settings {
             check_virtual_hosts(settings, hosts, findings);
         }
@@ -53,6 +54,7 @@ struct HttpRoute<'a> {
     name: &'a str,
     matches: &'a Match,
     is_protected: bool,
+    upstreams: Vec<&'a UpstreamName>,
 }
 
 /// Whether the route matches requests that arrive over TLS on this listener.
@@ -117,18 +119,46 @@ fn reject_taking(
     );
 }
 
-/// Warns of a wildcard that takes hosts, which nothing names, from a protected route.
-fn check_wildcards(routes: &[HttpRoute<'_>], hosts: &BTreeMap<&str, usize>, findings: &mut Findings<'_>) {
-    for (wildcard, index) in hosts.iter().filter(|(host, _)| host.starts_with('*')) {
+/// Reports a wildcard that takes hosts, which nothing names, from a protected route. That is unsafe if the
+/// connections go to an endpoint of that route.
+fn check_wildcards(
+    configuration: &PartialConfiguration,
+    routes: &[HttpRoute<'_>],
+    hosts: &BTreeMap<&str, usize>,
+    findings: &mut Findings<'_>,
+) {
+    let wildcards = Vec::from_iter(hosts.iter().filter(|(host, _)| host.starts_with('*')));
+    if wildcards.is_empty() {
+        return;
+    }
+
+    let by_name = configuration.upstreams.iter().filter_map(|it| Some((it.name.as_ref()?, it)));
+    let by_name = BTreeMap::from_iter(by_name);
+    let addresses_of = |name: &UpstreamName| {
+        let endpoints = by_name.get(name).and_then(|upstream| upstream.endpoints.as_ref());
+        Vec::from_iter(endpoints.into_iter().flatten().map(|endpoint| (&endpoint.host, endpoint.port)))
+    };
+
+    for (wildcard, index) in wildcards {
         let wider = Vec::from_iter(covering_hosts(wildcard).filter(|host| host != wildcard));
-        if let Some(route) =
-            routes.iter().find(|route| route.is_protected && serves_any(route.matches, &wider))
-        {
-            findings.warning(
-                &ValuePath::section("tcp_routes").index(*index).key("match").key("hosts"),
-                format!("Connections for {wildcard} skip the checks of the HTTP route `{}`.", route.name),
-                "name each host to pass through, or list the HTTP route's own `hosts`",
-            );
+        let skipped =
+            || routes.iter().filter(|route| route.is_protected && serves_any(route.matches, &wider));
+
+        let targets = configuration.tcp_routes[*index].action.iter().flat_map(TcpAction::upstreams);
+        let reached = BTreeSet::from_iter(targets.flat_map(addresses_of));
+        let is_reached = |name: &&UpstreamName| addresses_of(name).iter().any(|it| reached.contains(it));
+        let exposed = skipped().find(|route| route.upstreams.iter().any(is_reached));
+        let Some(route) = exposed.or_else(|| skipped().next()) else { continue };
+
+        let section = ValuePath::section("tcp_routes");
+        let path = section.index(*index);
+        let sentence =
+            format!("Connections for {wildcard} skip the checks of the HTTP route `{}`.", route.name);
+        let help = "name each host to pass through, or list the HTTP route's own `hosts`";
+        if exposed.is_some() {
+            findings.unsafe_setting(&path.key("match").key("hosts"), sentence, help);
+        } else {
+            findings.warning(&path.key("match").key("hosts"), sentence, help);
         }
     }
 }

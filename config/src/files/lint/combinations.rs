@@ -8,6 +8,7 @@ use crate::configuration::GatewayConfiguration;
 use crate::cors::Cors;
 use crate::diagnostic::Diagnostic;
 use crate::findings::{Findings, ValuePath};
+use crate::foreign_syntax::UNSPECIFIED_ADDRESS;
 use crate::ip_restriction::IpRestriction;
 use crate::node::{AlertFormat, NodeFile};
 use crate::period::PeriodKind;
@@ -34,6 +35,11 @@ pub(super) fn check_gateway(configuration: &GatewayConfiguration, findings: &mut
 
     for quota in &configuration.quotas {
         check_zero_limit(configuration, quota, findings);
+    }
+
+    for (index, route) in configuration.tcp_routes.iter().enumerate() {
+        let lists = route.ip_restriction.as_ref();
+        check_ip_lists(lists, &section("tcp_routes").index(index).key("ip_restriction"), findings);
     }
 
     let routes = section("routes");
@@ -83,7 +89,25 @@ fn check_ip_lists(lists: Option<&IpRestriction>, path: &ValuePath<'_>, findings:
             "remove the network that covers them from `deny`; `allow` alone rejects all other clients",
         );
     } else if allow.is_empty() && matches!(denied[..], [IpNet::V4(network)] if network.prefix_len() == 0) {
-        findings.warning(&path.key("deny"), "0.0.0.0/0 does not cover IPv6 clients.", "add \"::/0\"");
+        findings.unsafe_setting(
+            &path.key("deny"),
+            "0.0.0.0/0 does not cover IPv6 clients.",
+            "add \"::/0\"; to admit only IPv6 clients, write `allow: [\"::/0\"]` instead",
+        );
+    }
+
+    // Beside other addresses, `0.0.0.0` is more likely an entry of a block list than a word for all clients.
+    let means_all_clients = allow.is_empty() && deny.iter().all(|network| network.addr().is_unspecified());
+    let (sentence, help) = UNSPECIFIED_ADDRESS;
+    for (index, network) in deny.iter().enumerate() {
+        if !network.addr().is_unspecified() || network.prefix_len() != network.max_prefix_len() {
+            continue;
+        }
+        if means_all_clients && !denied.iter().any(|wider| wider != network && wider.contains(network)) {
+            findings.unsafe_setting(&path.key("deny").index(index), sentence, help);
+        } else {
+            findings.warning(&path.key("deny").index(index), sentence, help);
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Values that have a special meaning in another proxy, but are taken literally here.
 
 use crate::findings::{Findings, ValuePath};
+use crate::foreign_syntax::{self, UNSPECIFIED_ADDRESS};
 use crate::reader::nearest;
+use crate::route::Route;
 use crate::template::Variable;
 use crate::web_url::WebUrl;
 use crate::yaml::{Node, Value};
@@ -16,23 +18,15 @@ type Rule = (&'static str, fn(&str) -> Warning);
 pub(super) const GATEWAY: &[Rule] = &[
     ("routes|route_defaults.body_bytes_max", body_limit),
     ("routes|route_defaults.upgrades", upgrade_protocol),
-    ("routes.match.hosts", catch_all_host),
-    ("routes.match.path", regex_as_path),
-    ("routes.match.path.prefix|exact", regex_as_path),
-    ("routes.match.path.regex", path_regex),
-    ("routes.match.headers|query|cookies.*", pattern_as_value),
-    ("routes.match.headers.KEY", hidden_header),
     ("routes.match|access.claims.*", wildcard),
-    ("routes.match.sources", unspecified_address),
     ("routes.access.scopes|any_scope", comma_list),
-    ("routes|route_defaults.headers.request|response.remove", header_wildcard),
     ("routes|route_defaults.headers.request|response.set|always.*", empty_header),
     ("routes|route_defaults.headers.request|response.set|add|always.*", variable_as_value),
-    ("routes.forward_auth.copy_headers|cache_by", header_wildcard),
+    ("routes.forward_auth.cache_by", header_wildcard),
     ("routes.partition.upstreams.KEY", catch_all_partition),
-    ("routes.ip_restriction.allow|deny", unspecified_address),
-    ("ip_restriction.allow|deny", unspecified_address),
-    ("issuers.*.service.copy_headers|cache_by", header_wildcard),
+    ("routes|tcp_routes.ip_restriction.allow", unspecified_address),
+    ("ip_restriction.allow", unspecified_address),
+    ("issuers.*.service.cache_by", header_wildcard),
     ("issuers.*.issuer", discovery_url),
     ("issuers.*.audiences|types", wildcard),
     ("issuers.*.audiences", comma_list),
@@ -58,6 +52,39 @@ pub(super) fn check(tree: &Node, rules: &[Rule], findings: &mut Findings<'_>) {
                 findings.warning(path, sentence, help);
             }
         });
+    }
+}
+
+/// Reports a wildcard among the headers that the gateway must remove or replace. They would pass unchanged.
+pub(super) fn check_protections(tree: &Node, findings: &mut Findings<'_>) {
+    let mut check = |node: &Node, path: &ValuePath<'_>, place: &str, is_forwarded: bool| {
+        let steps: Vec<&str> = place.split('.').collect();
+        visit(node, path, &steps, &mut |path, name| match header_wildcard(name) {
+            Some((sentence, help)) if is_forwarded => findings.unsafe_setting(path, sentence, help),
+            Some((sentence, help)) => findings.warning(path, sentence, help),
+            None => {}
+        });
+    };
+
+    let root = ValuePath::section("");
+    check(tree, &root, "route_defaults.headers.request|response.remove", true);
+    check(tree, &root, "issuers.*.service.copy_headers", true);
+
+    let Some(Value::List(routes)) = tree.get("routes").map(|routes| &routes.value) else { return };
+    let section = ValuePath::section("routes");
+    for (index, route) in routes.iter().enumerate() {
+        let is_forwarded = ["upstream", "split", "partition"].iter().any(|key| route.get(key).is_some());
+        check(route, &section.index(index), "headers.request|response.remove", is_forwarded);
+        check(route, &section.index(index), "forward_auth.copy_headers", is_forwarded);
+    }
+}
+
+pub(super) fn check_conditions(routes: &[Route], findings: &mut Findings<'_>) {
+    let section = ValuePath::section("routes");
+    for (index, route) in routes.iter().enumerate() {
+        for found in foreign_syntax::conditions(&route.matches) {
+            findings.warning(&section.index(index).key("match").key(&found.key), found.sentence, &found.help);
+        }
     }
 }
 
@@ -112,48 +139,6 @@ fn upgrade_protocol(text: &str) -> Warning {
     Some((NO_CLIENT, help))
 }
 
-fn catch_all_host(text: &str) -> Warning {
-    matches!(text, "_" | "_default_" | "default_server" | "0.0.0.0").then_some((
-        "This is not a default host: it matches only requests with exactly this `Host` header.",
-        "omit `hosts` to match every host",
-    ))
-}
-
-fn regex_as_path(text: &str) -> Warning {
-    (text.contains(['|', '[']) || text.contains(".+") || text.ends_with('$')).then_some((
-        "This path looks like a regular expression, but is compared literally.",
-        "write `path: {regex: …}`, or percent-encode the characters that are meant literally",
-    ))
-}
-
-fn path_regex(text: &str) -> Warning {
-    if text.ends_with("/*") || text.contains("/*/") {
-        return Some((
-            "In a regular expression, `/*` matches only slashes.",
-            "write `/[^/]+` for one segment, or `/.*` for the rest of the path",
-        ));
-    }
-    text.split_once("\\?").is_some_and(|(_, query)| query.contains('=')).then_some((
-        "The path does not include the query, so this expression cannot match a query parameter.",
-        "use `match.query`",
-    ))
-}
-
-fn pattern_as_value(text: &str) -> Warning {
-    // `*/*` and `image/*` are literal values of `Accept`.
-    let has_wildcard = (text.starts_with('*') || text.ends_with('*')) && !text.ends_with("/*");
-    (has_wildcard || text.starts_with(['~', '^'])).then_some((
-        "This value looks like a pattern, but is compared literally.",
-        "write `{regex: …}`, or `{present: true}` for any value",
-    ))
-}
-
-fn hidden_header(name: &str) -> Warning {
-    let name = name.to_ascii_lowercase();
-    (name == "x-request-id" || name.starts_with("quorumgate-"))
-        .then_some(("The gateway removes this header before it matches routes.", "match on another header"))
-}
-
 fn wildcard(text: &str) -> Warning {
     (text == "*").then_some(("`*` is not a wildcard here, and matches only itself.", "list each value"))
 }
@@ -186,10 +171,7 @@ fn variable_as_value(text: &str) -> Warning {
 }
 
 fn unspecified_address(text: &str) -> Warning {
-    matches!(text, "0.0.0.0" | "::").then_some((
-        "This is a single address, which no client has.",
-        "write a network; [0.0.0.0/0, \"::/0\"] covers every address",
-    ))
+    matches!(text, "0.0.0.0" | "::").then_some(UNSPECIFIED_ADDRESS)
 }
 
 fn discovery_url(text: &str) -> Warning {

@@ -1,64 +1,31 @@
-//! Finds requests that do not match a protected route, but reach the same path of its upstream through
-//! another route.
+//! Finds requests that do not match a protected route, but reach the same path of its service because one of
+//! two routes rewrites paths.
 
 use std::collections::BTreeMap;
 
-use config::action::{NewPath, Scheme};
-use config::diagnostic::Diagnostic;
-use config::ids::UpstreamName;
+use config::diagnostic::Severity;
 use config::path::Path;
-use config::route::Route;
+use config::route::{Match, Route};
 use config::template::Part;
-use message::paths;
 
 use super::example::Example;
+use super::protection::{self, Missing};
 use super::subject::Subject;
-use super::{Analysis, EXAMPLE_STEPS, protection, reverse_rewrite};
+use super::upstream_paths::{fixed_path, forwarded_path, new_prefix, template};
+use super::{Analysis, EXAMPLE_STEPS, reverse_rewrite};
 
-/// The indexes of the routes that rewrite paths, by upstream and new prefix. A prefix has no trailing `/`.
-pub(super) type Rewriters<'a> = BTreeMap<(&'a UpstreamName, String), Vec<usize>>;
+/// The indexes of the routes that rewrite paths, by service and new prefix. A prefix has no trailing `/`.
+pub(super) type Rewriters = BTreeMap<(usize, String), Vec<usize>>;
 
-pub(super) fn rewriters(routes: &[Route]) -> Rewriters<'_> {
+pub(super) fn rewriters(subjects: &[Subject<'_>]) -> Rewriters {
     let mut found = Rewriters::new();
-    for (index, route) in routes.iter().enumerate() {
-        let Some(new) = new_prefix(route) else { continue };
-        for upstream in route.upstreams() {
-            found.entry((upstream, new.trim_end_matches('/').to_owned())).or_default().push(index);
+    for subject in subjects {
+        let Some(new) = new_prefix(subject.route) else { continue };
+        for service in &subject.services {
+            found.entry((*service, new.trim_end_matches('/').to_owned())).or_default().push(subject.index);
         }
     }
     found
-}
-
-/// The whole segments with which every rewritten path begins.
-fn new_prefix(route: &Route) -> Option<String> {
-    if let Some(path) = fixed_path(route) {
-        return Some(path.to_owned());
-    }
-    match (template(route), &route.matches.path) {
-        ([Part::Literal(first), _, ..], _) => Some(first.rsplit_once('/')?.0.to_owned()),
-        ([], Path::Prefix(prefix)) => {
-            let new = forwarded_path(route, prefix);
-            (new != *prefix).then_some(new)
-        }
-        _ => None,
-    }
-}
-
-/// The one path to which the route rewrites all requests.
-fn fixed_path(route: &Route) -> Option<&str> {
-    match (route.rewrite.as_ref()?.path.as_ref()?, template(route)) {
-        (NewPath::Path(path), _) => Some(path.as_str()),
-        (_, [Part::Literal(path)]) => Some(path.as_str()),
-        _ => None,
-    }
-}
-
-/// The path of the route's rewrite template. Empty if it has none.
-fn template(route: &Route) -> &[Part] {
-    match route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
-        Some(NewPath::Template(template)) => template.path(),
-        _ => &[],
-    }
 }
 
 /// What precedes the first capture or wildcard.
@@ -69,75 +36,60 @@ fn literal_prefix(path: &Path) -> String {
     }
 }
 
-/// The path that the upstream receives.
-fn forwarded_path(route: &Route, path: &str) -> String {
-    match (route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()), &route.matches.path) {
-        (Some(new), matched) => paths::rewrite(new, matched, path),
-        (None, Path::Prefix(prefix)) if route.strip_prefix => {
-            paths::rooted(paths::after_prefix(prefix, path))
-        }
-        (None, _) => path.to_owned(),
+/// Whether `open` deliberately leads to `target`, the first upstream path of `protected`, which is also the
+/// prefix of its own upstream paths.
+fn shares_on_purpose(open: &Route, protected: &Route, target: &str) -> bool {
+    if target.is_empty() {
+        // `/paid` and `/free` may both lead to the root. But a route for `/` is meant to protect everything.
+        let reaches_any_path = fixed_path(open).is_none() && template(open).len() <= 2;
+        return new_prefix(protected).is_some() || !reaches_any_path;
     }
+    // Routes share a front controller such as `/index.php`. A route that maps its prefix to the whole of the
+    // protected one offers the same API on other terms.
+    fixed_path(protected).is_some() || fixed_path(open).is_none()
 }
 
 impl Analysis<'_> {
-    /// Warns if the route is protected only over HTTPS.
-    pub(super) fn open_over_http(&self, protected: &Subject<'_>) -> Option<Diagnostic> {
-        protected.route.matches.scheme.filter(|scheme| *scheme == Scheme::Https)?;
-        let mut example = Example::all(protected, protected, &protected.paths).next()?;
-        example.scheme = Scheme::Http;
-        // A route that names plain HTTP is deliberate.
-        let open = self.winner(&example).filter(|open| open.route.matches.scheme.is_none())?;
-        let missing = protection::missing(protected.route, open.route)?;
-        open.route.upstreams().find(|upstream| protected.route.upstreams().any(|own| own == *upstream))?;
-        self.report(protected.warning(
-            format!(
-                "Route {protected} matches only HTTPS, so {example} goes to route {open}, which {missing}."
-            ),
-            "remove `scheme`, or add a route with `scheme: http` that redirects to HTTPS",
-        ))
-    }
-
-    /// Warns if a wider route rewrites some request to this route's path, as a stripped `/v1` does with
-    /// `/v1/admin`.
-    pub(super) fn open_through_rewrite(&self, protected: &Subject<'_>) -> Option<Diagnostic> {
-        let target = forwarded_path(protected.route, protected.paths.first()?);
+    pub(super) fn check_detours(&self, protected: &Subject<'_>) {
+        let Some(first) = protected.paths.first() else { return };
+        let target = forwarded_path(protected.route, first);
         let target = target.trim_end_matches('/');
-        let mut prefixes = Vec::from_iter(target.match_indices('/').map(|(at, _)| &target[..at]));
-        // Routes often share the root, or a front controller such as `/index.php`, on purpose.
-        if !target.is_empty() && fixed_path(protected.route).is_none() {
-            prefixes.push(target);
-        }
 
+        let prefixes = target.match_indices('/').map(|(at, _)| &target[..at]).chain([target]);
         for prefix in prefixes {
-            let lists = protected
-                .route
-                .upstreams()
-                .filter_map(|upstream| self.rewriters.get(&(upstream, prefix.to_owned())));
-            for open in
-                lists.flatten().map(|index| &self.subjects[*index]).take_while(|_| !self.is_exhausted())
-            {
-                self.spend(1);
-                // A route that maps its prefix to the whole of the protected one offers the same API on other
-                // terms.
-                if prefix == target && fixed_path(open.route).is_none() {
-                    continue;
+            let lists =
+                protected.services.iter().filter_map(|it| self.rewriters.get(&(*it, prefix.to_owned())));
+            for open in lists.flatten().map(|index| &self.subjects[*index]) {
+                if self.is_exhausted() || !self.report.wants(protected, Severity::Unsafe) {
+                    return;
                 }
-                if let Some(warning) = self.detour(protected, open, prefix) {
-                    return Some(warning);
+                self.spend(1);
+                if prefix != target || !shares_on_purpose(open.route, protected.route, target) {
+                    self.check_rewrite_to(protected, open, prefix);
                 }
             }
         }
-        None
+
+        // Routes often share the root, or a front controller, on purpose.
+        let has_own_target = fixed_path(protected.route).is_none()
+            && new_prefix(protected.route).is_some_and(|prefix| !prefix.trim_end_matches('/').is_empty());
+        if has_own_target {
+            self.check_direct_request(protected, target);
+        }
     }
 
-    /// Warns if `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`.
-    fn detour(&self, protected: &Subject<'_>, open: &Subject<'_>, new_prefix: &str) -> Option<Diagnostic> {
+    /// Reports that `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`, as a
+    /// stripped `/v1` does with `/v1/admin`.
+    fn check_rewrite_to(&self, protected: &Subject<'_>, open: &Subject<'_>, new_prefix: &str) {
         self.spend(protection::comparison_steps(protected.route, open.route));
-        let listeners = protection::missing_listeners(protected.route, open.route);
-        let missing = protection::missing(protected.route, open.route).or(listeners)?;
+        let of_conditions = protection::missing_conditions(protected.route, open.route);
+        let Some(missing) = protection::missing(protected, open).or(of_conditions) else { return };
+        if !protection::may_expose(protected, open) {
+            return;
+        }
+
         // A request on another listener cannot meet the conditions of the protected route.
-        let conditions = if listeners.is_some() { open } else { protected };
+        let conditions = if of_conditions.is_some() { open } else { protected };
         let template = template(open.route);
         let old_prefix = literal_prefix(&open.route.matches.path);
 
@@ -150,47 +102,96 @@ impl Analysis<'_> {
             }
             self.spend(EXAMPLE_STEPS * paths.len());
 
-            // An unchanged path is a matter of precedence, which `bypass` checks.
+            // An unchanged path is a matter of precedence, which `check_bypass` checks.
             paths.retain(|path| *path != target && forwarded_path(open.route, path) == target);
-            let Some(example) = paths.iter().find_map(|path| self.request_to(open, conditions, path)) else {
-                continue;
-            };
-            return self.report(protected.warning(
-                format!(
-                    "Route {protected} can be bypassed through route {open}, which {missing}. For example, \
-                     {example} reaches the same upstream as {target}."
-                ),
-                format!("add a route that protects or rejects {}", example.path),
-            ));
+            if let Some(example) = paths.iter().find_map(|path| self.request_to(open, conditions, path)) {
+                return self.report_detour(protected, open, missing, &example, &target);
+            }
         }
-        None
+    }
+
+    /// Reports a wider route that serves `target`, to which `protected` rewrites its path, under that name.
+    fn check_direct_request(&self, protected: &Subject<'_>, target: &str) {
+        let route = protected
+            .route_with(Match { path: Path::Prefix(target.to_owned()), ..protected.route.matches.clone() });
+        let renamed = protected.replaced_by(&route);
+
+        // A route for just this path is an exception.
+        let rivals = self.rivals(&renamed, |open| {
+            protection::may_expose(protected, open)
+                && new_prefix(open.route).is_none()
+                && open.matches_path(target)
+                && !open.has_paths_within(&renamed)
+        });
+        for open in rivals {
+            let of_conditions = protection::missing_conditions(protected.route, open.route);
+            let conditions = if of_conditions.is_some() { open } else { protected };
+            if let Some(missing) = protection::missing(protected, open).or(of_conditions)
+                && !self.is_exhausted()
+                && let Some(example) = self.request_to(open, conditions, target)
+            {
+                self.report_detour(protected, open, missing, &example, target);
+            }
+        }
+    }
+
+    fn report_detour(
+        &self,
+        protected: &Subject<'_>,
+        open: &Subject<'_>,
+        missing: Missing,
+        example: &Example<'_>,
+        target: &str,
+    ) {
+        let sentence = format!(
+            "Route {protected} can be bypassed through route {open}, which {missing}. For example, \
+             {example} reaches the same upstream as {target}."
+        );
+
+        let path = &example.path;
+        let help = if protected.route.matches.path.text() == "/" {
+            format!(
+                "protect route {open} too, or confine it to its own paths, as in \
+                 `rewrite: {{prefix: /public}}`"
+            )
+        } else if open.is_ordered() {
+            format!("before route {open}, add a route with `respond: {{status: 404}}` that covers {path}")
+        } else {
+            let priority = Route::PRIORITY_MAX.min(open.route.priority + 1);
+            format!(
+                "add a route with `priority: {priority}` and `respond: {{status: 404}}` that covers {path}"
+            )
+        };
+        self.report.add(protected, protected.finding(Severity::Unsafe, "match", sentence, help));
     }
 
     /// Upstream paths of `protected`. For `/admin` and the template `/{page*}.php`, they include
     /// `/admin/x.php`.
     fn targets(&self, protected: &Subject<'_>, template: &[Part]) -> Vec<String> {
-        let Some(first) = protected.paths.first() else { return Vec::new() };
-        let mut paths = vec![first.clone()];
-        if let [_, .., Part::Literal(suffix)] = template {
+        let mut paths = protected.paths.clone();
+        if let ([first, ..], [_, .., Part::Literal(suffix)]) = (protected.paths.as_slice(), template) {
             let below = ["", "/x"].map(|name| format!("{}{name}{suffix}", first.trim_end_matches('/')));
-            let is_protected = |path: &String| {
-                path.starts_with('/') && self.request_to(protected, protected, path).is_some()
-            };
-            paths.extend(below.into_iter().filter(is_protected));
+            paths.extend(below);
         }
+
+        paths.retain(|path| path.starts_with('/') && self.request_to(protected, protected, path).is_some());
         paths.iter().map(|path| forwarded_path(protected.route, path)).collect()
     }
 
-    /// A request for `path` that meets the conditions of both routes, if `subject` gets it.
+    /// A request for `path` that meets the conditions of both routes, and that `subject` gets.
     fn request_to<'e>(
         &self,
         subject: &'e Subject<'_>,
         other: &'e Subject<'_>,
         path: &str,
     ) -> Option<Example<'e>> {
-        let paths = if subject.paths.is_empty() { &other.paths } else { &subject.paths };
-        let mut example = Example::all(other, subject, paths).next()?;
-        example.path = path.to_owned();
-        (self.winner(&example)?.index == subject.index).then_some(example)
+        // `Example::all` needs some path that lives as long as the routes.
+        let placeholder = subject.paths.first().or(other.paths.first())?;
+        let mut examples =
+            Example::all(other, subject, std::slice::from_ref(placeholder)).map(|mut example| {
+                path.clone_into(&mut example.path);
+                example
+            });
+        examples.find(|example| !self.is_exhausted() && self.is_winner(subject, example))
     }
 }

@@ -92,6 +92,14 @@ impl<'a> Example<'a> {
         })
     }
 
+    /// The same request on another listener. `None` if that listener does not serve its scheme.
+    pub fn on_listener(&self, name: &'a str) -> Option<Self> {
+        if ["http", "https"].contains(&name) {
+            return (name == self.scheme.as_str()).then(|| Self { listener: None, ..self.clone() });
+        }
+        Some(Self { listener: Some(name), ..self.clone() })
+    }
+
     pub fn input(&self) -> MatchInput<'_> {
         let query = Some(self.query.as_str()).filter(|query| !query.is_empty());
         let get = MatchInput::get(self.host, &self.path, &self.headers, self.address);

@@ -4,13 +4,15 @@ use std::fmt;
 
 use config::access::CredentialAccess;
 use config::action::Action;
+use config::diagnostic::Severity;
 use config::route::{Match, MissingAccess, Protections, Route, has_rules_of};
 
 use super::subject::Subject;
+use super::upstream_paths;
 use crate::policy::ip_restriction::admits_excluded;
 
 /// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so
-/// that a suppressed warning returns when the route loses another.
+/// that a suppressed finding returns when the route loses another.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Missing {
     reachability: Option<&'static str>,
@@ -35,9 +37,9 @@ impl fmt::Display for Missing {
     }
 }
 
-/// What `other` lacks of the protection of `route`. A route without an upstream exposes nothing.
-pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
-    if matches!(other.action, Action::Redirect(_) | Action::Respond(_) | Action::Usage(_)) {
+/// What `open` lacks of the protection of `protected`. A route without a service exposes nothing.
+pub(super) fn missing(protected: &Subject<'_>, open: &Subject<'_>) -> Option<Missing> {
+    if open.services.is_empty() {
         return None;
     }
 
@@ -47,7 +49,7 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
         ip_restriction,
         forward_auth,
         require,
-        // The warning is about who is admitted. Routes often differ on purpose in what they forward and
+        // The finding is about who is admitted. Routes often differ on purpose in what they forward and
         // charge.
         matches: _,
         contract: _,
@@ -65,12 +67,12 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
         mirror: _,
         hedge_after: _,
         idempotent: _,
-    } = route.protections();
+    } = protected.route.protections();
     if is_blocking {
         return Some(Missing::reachable("forwards the request instead of rejecting it"));
     }
 
-    let other = other.protections();
+    let other = open.route.protections();
     let sources = &other.matches.sources;
     let missing = Missing {
         reachability: match (ip_restriction, other.ip_restriction) {
@@ -110,14 +112,41 @@ pub(super) fn comparison_steps(one: &Route, other: &Route) -> usize {
     }
 }
 
-/// Like [`missing`], for a route that only its listeners protect.
-pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing> {
+/// Like [`missing`], for a route that only its listeners or its sources protect.
+pub(super) fn missing_conditions(route: &Route, other: &Route) -> Option<Missing> {
     let is_open = other.access.required().is_none()
         && other.forward_auth.is_none()
         && other.ip_restriction.as_ref().is_none_or(|lists| lists.allow.is_empty())
         && other.matches.sources.is_empty();
-    (is_open && !route.matches.has_listeners_of(&other.matches))
-        .then(|| Missing::reachable("serves other listeners"))
+    if !is_open {
+        return None;
+    }
+
+    if !route.matches.has_listeners_of(&other.matches) {
+        return Some(Missing::reachable("serves other listeners"));
+    }
+    (!route.matches.sources.is_empty()).then(|| Missing::reachable("serves other networks"))
+}
+
+/// Whether some request that `open` takes from `protected` could get what `protected` guards.
+pub(super) fn may_expose(protected: &Subject<'_>, open: &Subject<'_>) -> bool {
+    if protected.route.is_blocking() {
+        // Status 503 announces an outage, and forbids nothing.
+        let is_outage = matches!(&protected.route.action, Action::Respond(it) if it.status == 503);
+        return !is_outage && !open.services.is_empty();
+    }
+
+    // One address can serve several sites.
+    let [own, theirs] = [protected.route, open.route].map(|route| route.rewrite.as_ref()?.host.as_deref());
+    protected.shares_a_service(open) && own.zip(theirs).is_none_or(|(own, theirs)| own == theirs)
+}
+
+/// How severe it is that `open` takes a request for `path` from `protected`. It is only a warning if the
+/// request goes to another service, or to a part of the service that `protected` does not guard.
+pub(super) fn severity(protected: &Subject<'_>, open: &Subject<'_>, path: &str) -> Severity {
+    let is_exposed = may_expose(protected, open)
+        && (protected.route.is_blocking() || upstream_paths::reach_the_same(protected, open.route, path));
+    if is_exposed { Severity::Unsafe } else { Severity::Warning }
 }
 
 fn missing_access(access: &CredentialAccess, other: &CredentialAccess) -> [Option<&'static str>; 3] {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use config::diagnostic::Diagnostic;
+use config::action::{Action, Scheme};
+use config::diagnostic::{Diagnostic, Severity};
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
-use config::route::{Condition, Route};
+use config::route::{Condition, Match, Route};
 
 use crate::matching::entry::{Entry, HostFit};
 
@@ -26,19 +27,61 @@ pub(super) struct Subject<'a> {
     /// found.
     pub paths: Vec<String>,
     pub hosts: Vec<String>,
+    /// What the route admits requests to. Upstreams with the same endpoints have the same number.
+    pub services: Vec<usize>,
 }
 
 impl<'a> Subject<'a> {
-    pub fn new(index: usize, route: &'a Route) -> Self {
+    pub fn new(index: usize, route: &'a Route, is_ordered: bool, services: Vec<usize>) -> Self {
         let hosts = match route.matches.hosts.as_slice() {
             [] => ANY_HOSTS.map(String::from).to_vec(),
             hosts => hosts.iter().map(|host| host.replace('*', "any-name")).collect(),
         };
-        Self { index, route, entry: Entry::new(route, ()), paths: example_paths(&route.matches.path), hosts }
+        let mut entry = Entry::new(route, ());
+        entry.position = is_ordered.then_some(index);
+        Self { index, route, entry, paths: example_paths(&route.matches.path), hosts, services }
+    }
+
+    /// A copy of the route with other conditions, for [`Self::replaced_by`].
+    pub fn route_with(&self, matches: Match) -> Route {
+        Route { matches, ..self.route.clone() }
+    }
+
+    /// `route` in the place of this one.
+    pub fn replaced_by<'r>(&self, route: &'r Route) -> Subject<'r> {
+        Subject::new(self.index, route, self.is_ordered(), self.services.clone())
+    }
+
+    pub fn is_ordered(&self) -> bool {
+        self.entry.position.is_some()
+    }
+
+    pub fn shares_a_service(&self, other: &Subject<'_>) -> bool {
+        self.services.iter().any(|service| other.services.contains(service))
+    }
+
+    /// Whether it matches only plain HTTP, and redirects to HTTPS.
+    pub fn redirects_to_https(&self) -> bool {
+        let Route { matches, action, .. } = self.route;
+        let has_only_http = matches!(matches.listeners.as_slice(), [only] if only.as_str() == "http");
+        matches!(action, Action::Redirect(redirect) if redirect.scheme == Some(Scheme::Https))
+            && matches.scheme.map_or(has_only_http, |scheme| scheme == Scheme::Http)
     }
 
     pub fn warning(&self, sentence: String, help: impl Into<String>) -> Diagnostic {
-        Diagnostic::warning_at(format!("routes[{}].match", self.index), sentence, help)
+        self.finding(Severity::Warning, "match", sentence, help)
+    }
+
+    /// `key` is a path within the route, such as `match.sources`.
+    pub fn finding(
+        &self,
+        severity: Severity,
+        key: &str,
+        sentence: String,
+        help: impl Into<String>,
+    ) -> Diagnostic {
+        let path = format!("routes[{}].{key}", self.index);
+        Diagnostic { severity, ..Diagnostic::warning_at(path, sentence, help) }
     }
 
     pub fn matches_path(&self, path: &str) -> bool {
@@ -72,8 +115,11 @@ impl<'a> Subject<'a> {
 
     /// Whether `other` matches all of this route's example paths and hosts.
     pub fn is_within(&self, other: &Subject<'_>) -> bool {
+        self.has_paths_within(other) && self.hosts.iter().all(|host| other.host_fit(host).is_some())
+    }
+
+    pub fn has_paths_within(&self, other: &Subject<'_>) -> bool {
         self.paths.iter().all(|path| other.matches_path(path))
-            && self.hosts.iter().all(|host| other.host_fit(host).is_some())
     }
 
     pub fn common_hosts<'s>(&'s self, other: &'s Subject<'_>) -> Vec<&'s str> {

@@ -1,38 +1,75 @@
+use config::diagnostic::DIAGNOSTICS_MAX;
+use config::path::Path;
+use config::suppression::Suppressions;
+
 use super::*;
 
-/// Routes named `r0`, `r1` and so on, each from `MATCH; OTHER KEYS`. By default, a route is public and has an
-/// upstream.
-fn routes(lines: &[&str]) -> Vec<Route> {
-    let mut text = "upstreams: {u: {endpoints: \"http://u\"}}\nroutes:\n".to_owned();
+/// Routes named `r0`, `r1` and so on, each from `MATCH; OTHER KEYS`. By default, a route is public and has the
+/// upstream `u`. The upstream `alias` has the same endpoint, and `other` does not.
+fn source(lines: &[&str]) -> String {
+    let mut text = "upstreams: {u: {endpoints: 'http://u'}, alias: {endpoints: 'http://u'}, \
+        other: {endpoints: 'http://other'}}\nroutes:\n"
+        .to_owned();
     for (index, line) in lines.iter().enumerate() {
         let (matches, rest) = line.split_once("; ").unwrap_or((line, ""));
         let rest = rest.replace("KEY", "access: {api_keys: true}").replace("BLOCK", "respond: {status: 403}");
         let access = if rest.contains("access") { "" } else { "access: public, " };
-        let action = if rest.contains("status") { "" } else { "upstream: u, " };
+        let has_action = rest.contains("status") || rest.starts_with("upstream");
+        let action = if has_action { "" } else { "upstream: u, " };
         text += &format!("- {{name: r{index}, match: {{path: {matches}}}, {access}{action}{rest}}}\n");
     }
-    config::gateway::parse(&text).expect(&text).value.routes
+    text
 }
 
-/// Asserts that there is one warning, about the first route, and returns its help.
+fn routes(lines: &[&str]) -> GatewayConfiguration {
+    let text = source(lines);
+    config::gateway::parse(&text).expect(&text).value
+}
+
+fn lint(configuration: &GatewayConfiguration) -> Vec<Diagnostic> {
+    findings(configuration, &|_| false)
+}
+
+/// Asserts that there is one finding, about the first route, and returns it.
+#[track_caller]
+fn assert_finds(lines: &[&str], parts: &[&str]) -> Diagnostic {
+    let found = lint(&routes(lines));
+    let [finding] = found.as_slice() else { panic!("{lines:?}: {found:#?}") };
+    assert!(finding.path.starts_with("routes[0].match"), "{lines:?}: {finding}");
+    assert!(parts.iter().all(|part| finding.found.contains(part)), "no {parts:?} in {finding}");
+    finding.clone()
+}
+
+/// Like [`assert_finds`], and returns the help.
 #[track_caller]
 fn assert_warns(lines: &[&str], parts: &[&str]) -> String {
-    let found = warnings(&[], &routes(lines));
-    let [warning] = found.as_slice() else { panic!("{lines:?}: {found:#?}") };
-    assert_eq!(warning.path, "routes[0].match", "{lines:?}");
-    assert!(parts.iter().all(|part| warning.found.contains(part)), "no {parts:?} in {warning}");
-    warning.help.clone().expect("a fix")
+    let finding = assert_finds(lines, parts);
+    assert_eq!(finding.severity, Severity::Warning, "{lines:?}: {finding}");
+    finding.help.expect("a fix")
 }
 
-/// Asserts that each priority that the help suggests removes the warning.
+/// Like [`assert_finds`], and returns the help.
+#[track_caller]
+fn assert_unsafe(lines: &[&str], parts: &[&str]) -> String {
+    let finding = assert_finds(lines, parts);
+    assert_eq!(finding.severity, Severity::Unsafe, "{lines:?}: {finding}");
+    finding.help.expect("a fix")
+}
+
+#[track_caller]
+fn assert_clean(lines: &[&str]) {
+    assert_eq!(lint(&routes(lines)), [], "{lines:?}");
+}
+
+/// Asserts that each priority that the help suggests removes the finding.
 #[track_caller]
 fn assert_priorities_help(lines: &[&str], help: &str) {
     assert!(help.contains("give route \"r0\""), "{help}");
     for advice in help.split("give route \"r").skip(1) {
         let (index, rest) = advice.split_once("\" `priority: ").expect(help);
-        let mut routes = routes(lines);
-        routes[index.parse::<usize>().expect(help)].priority = rest[..1].parse().expect(help);
-        assert_eq!(warnings(&[], &routes), [], "{lines:?} after {advice}");
+        let mut configuration = routes(lines);
+        configuration.routes[index.parse::<usize>().expect(help)].priority = rest[..1].parse().expect(help);
+        assert_eq!(lint(&configuration), [], "{lines:?} after {advice}");
     }
 }
 
@@ -54,7 +91,9 @@ fn a_route_that_never_wins_is_reported_with_an_example_and_a_fix() {
         (&["/a, sources: 10.1.0.0/16", "/, sources: 10.0.0.0/8; priority: 1"], "from 10.1.0.1"),
         (&["/a, claims: {plan: gold}; KEY", "/; KEY, priority: 1"], "the claim `plan=gold`"),
     ] {
-        assert_priorities_help(lines, &assert_warns(lines, &["never gets a request", example]));
+        let finding = assert_finds(lines, &["never gets a request", example]);
+        assert_eq!(finding.severity == Severity::Unsafe, lines[0].starts_with("{regex: '/v"), "{finding}");
+        assert_priorities_help(lines, &finding.help.expect("a fix"));
     }
 }
 
@@ -78,7 +117,7 @@ fn a_bypass_is_reported_with_an_example_and_a_fix() {
         (["/, hosts: a.test; access: {api_keys: true, scopes: admin}", "/api; KEY"], "same scopes"),
         (["/, hosts: a.test; access: {api_keys: true, claims: {a: b}}", "/api; KEY"], "same claims"),
     ] {
-        assert_priorities_help(&lines, &assert_warns(&lines, &["can be bypassed", example]));
+        assert_priorities_help(&lines, &assert_unsafe(&lines, &["can be bypassed", example]));
     }
 }
 
@@ -96,10 +135,12 @@ fn a_regex_that_misses_the_paths_below_it_is_reported() {
         ("/a(/|$)", "priority: 1, KEY", ".*"),
     ] {
         let line = |end: &str| format!("{{regex: '{regex}{end}'}}; {keys}");
-        let help = assert_warns(&[&line(""), "/"], &["whole path", "/a/x`"]);
+        let finding = assert_finds(&[&line(""), "/"], &["whole path", "/a/x`"]);
+        assert_eq!(finding.severity == Severity::Unsafe, keys != "priority: 1", "{finding}");
+        let help = finding.help.expect("a fix");
         for end in [suffix, "$"] {
             assert!(help.contains(&format!("`{end}`")), "{help}");
-            assert_eq!(warnings(&[], &routes(&[&line(end), "/"])), []);
+            assert_clean(&[&line(end), "/"]);
         }
     }
 }
@@ -128,8 +169,8 @@ fn a_detour_to_a_protected_path_is_reported_until_it_is_closed() {
             "/, scheme: http; redirect: {status: 308, scheme: https}",
         ),
     ] {
-        assert_warns(&[protected, open], &[example, "requires no credential"]);
-        assert_eq!(warnings(&[], &routes(&[protected, open, fix])), []);
+        assert_unsafe(&[protected, open], &[example, "requires no credential"]);
+        assert_clean(&[protected, open, fix]);
     }
 }
 
@@ -144,12 +185,12 @@ fn a_template_that_builds_a_protected_path_is_reported_until_it_is_closed() {
     ] {
         let protected = format!("{protected}; KEY");
         let open = format!("{{{matches}}}; rewrite: {{template: '{template}'}}");
-        assert_warns(&[&protected, &open], &["can be bypassed", &format!("any.example{path}`")]);
-        assert_eq!(warnings(&[], &routes(&[&protected, &open, &format!("{path}; BLOCK")])), []);
+        assert_unsafe(&[&protected, &open], &["can be bypassed", &format!("any.example{path}`")]);
+        assert_clean(&[&protected, &open, &format!("{path}; BLOCK")]);
     }
 
     let narrow = "{regex: '/p/(?<page>home|about)'}; rewrite: {template: '/{page}.php'}";
-    assert_eq!(warnings(&[], &routes(&["/admin.php; KEY", narrow])), []);
+    assert_clean(&["/admin.php; KEY", narrow]);
 }
 
 #[test]
@@ -159,21 +200,21 @@ fn a_fixed_rewrite_to_a_protected_path_is_reported_unless_it_is_an_exception() {
         "{exact: /old}; rewrite: {path: /admin.php}",
         "{template: '/old/{id}'}; rewrite: {template: '/admin.php?id={id}'}",
     ] {
-        assert_warns(&["/admin.php; KEY", open], &["can be bypassed", "any.example/old"]);
+        assert_unsafe(&["/admin.php; KEY", open], &["can be bypassed", "any.example/old"]);
     }
 
     for lines in [
         ["/admin; KEY", "/login; rewrite: {path: /admin/login}"],
         ["/admin; KEY, rewrite: {path: /index.php}", "/shop; rewrite: {path: /index.php}"],
     ] {
-        assert_eq!(warnings(&[], &routes(&lines)), [], "{lines:?}");
+        assert_clean(&lines);
     }
 }
 
 #[test]
-fn a_warning_names_every_missing_protection() {
+fn a_finding_names_every_missing_protection() {
     let lines = ["/admin; KEY, ip_restriction: {allow: 10.0.0.0/8}", "/v1; strip_prefix: true"];
-    assert_warns(&lines, &["has no `ip_restriction` and requires no credential"]);
+    assert_unsafe(&lines, &["has no `ip_restriction` and requires no credential"]);
 }
 
 #[test]
@@ -187,36 +228,36 @@ fn address_lists_are_compared_by_what_they_admit() {
         "/api; ip_restriction: {deny: 0.0.0.0/0}",
         "/api, sources: 192.0.2.0/24",
     ] {
-        assert_warns(&[protected, open], &["admits other addresses"]);
+        assert_unsafe(&[protected, open], &["admits other addresses"]);
     }
     for closed in [
         "/api; ip_restriction: {allow: 10.1.0.0/16}",
         "/api; ip_restriction: {allow: 10.0.0.0/8, deny: 10.8.0.0/15}",
         "/api, sources: 10.1.0.0/16",
     ] {
-        assert_eq!(warnings(&[], &routes(&[protected, closed])), [], "{closed}");
+        assert_clean(&[protected, closed]);
     }
 }
 
 #[test]
-fn an_unrelated_protection_does_not_silence_a_warning() {
+fn an_unrelated_protection_does_not_silence_a_finding() {
     let open = "/v1; strip_prefix: true, forward_auth: {upstream: u, path: /user}";
-    assert_warns(&["/admin; forward_auth: {upstream: u, path: /staff}", open], &["another `forward_auth`"]);
-    assert_warns(&["/admin; KEY, forward_auth: {upstream: u, path: /user}", open], &["no credential"]);
+    assert_unsafe(&["/admin; forward_auth: {upstream: u, path: /staff}", open], &["another `forward_auth`"]);
+    assert_unsafe(&["/admin; KEY, forward_auth: {upstream: u, path: /user}", open], &["no credential"]);
 
     let open = "/v1; strip_prefix: true, ip_restriction: {deny: 192.0.2.7}";
-    assert_warns(&["/admin, listeners: [internal]", open], &["serves other listeners"]);
+    assert_unsafe(&["/admin, listeners: [internal]", open], &["serves other listeners"]);
 }
 
 #[test]
 fn a_detour_from_another_listener_is_reported() {
     let internal = "/admin, listeners: [internal]";
     for open in ["/v1; strip_prefix: true", "/v1, listeners: [https]; strip_prefix: true"] {
-        assert_warns(&[internal, open], &["/v1/admin`", "serves other listeners"]);
-        assert_eq!(warnings(&[], &routes(&[internal, open, "/v1/admin; BLOCK"])), []);
+        assert_unsafe(&[internal, open], &["/v1/admin`", "serves other listeners"]);
+        assert_clean(&[internal, open, "/v1/admin; BLOCK"]);
     }
     for other in ["/v1; KEY, strip_prefix: true", "/v1, listeners: [internal]; strip_prefix: true"] {
-        assert_eq!(warnings(&[], &routes(&[internal, other])), []);
+        assert_clean(&[internal, other]);
     }
 }
 
@@ -249,31 +290,212 @@ fn exceptions_and_partial_overlaps_are_not_reported() {
         &["/, scheme: http; priority: 1, redirect: {status: 308, scheme: https}", "/a; KEY"],
         &["/; redirect: {status: 302, path: /app}", "/app"],
     ] {
-        assert_eq!(warnings(&[], &routes(lines)), [], "{lines:?}");
+        assert_clean(lines);
     }
+}
+
+#[test]
+fn a_request_that_fails_a_condition_must_not_reach_the_same_service() {
+    let office = "ip_restriction: {allow: 10.0.0.0/8}";
+    for (restricted, open, part, fixed) in [
+        ("/admin, sources: 10.0.0.0/8", "/", "outside these networks", &*format!("/admin; {office}")),
+        (
+            "/a/b, sources: 10.0.0.0/8",
+            "/a, hosts: '*.test', methods: PUT",
+            "outside",
+            &*format!("/a/b; {office}"),
+        ),
+        ("/, hosts: a.test, sources: 10.0.0.0/8", "/", "outside", &*format!("/, hosts: a.test; {office}")),
+        ("/admin, scheme: https; KEY", "/, hosts: a.test", "http://a.test/admin`", "/admin; KEY"),
+        ("/admin, scheme: http; KEY", "/", "https://any.example/admin`", "/admin; KEY"),
+        ("/admin, hosts: a.test; KEY", "/", "http://any.example/admin`", "/admin; KEY"),
+        ("/admin, hosts: a.test; KEY", "/, hosts: [a.test, b.test]", "http://b.test/admin`", "/admin; KEY"),
+        ("/admin, claims: {role: admin}; KEY", "/", "only some tokens", "/admin; KEY"),
+    ] {
+        assert_unsafe(&[restricted, open], &[part]);
+        assert_clean(&[fixed, open]);
+    }
+}
+
+#[test]
+fn a_path_of_one_listener_must_not_be_served_on_the_others() {
+    let internal = "/admin, listeners: [internal]";
+    for wider in ["/", "/, listeners: [https]", "/, listeners: [internal, https]", "/; upstream: alias"] {
+        assert_unsafe(&[internal, wider], &["of other listeners"]);
+        assert_clean(&[internal, wider, "/admin; BLOCK"]);
+        assert_clean(&[internal, wider, "/admin"]);
+    }
+    assert_clean(&[internal, "/, listeners: [internal]"]);
+    assert_clean(&[internal, "/; upstream: other"]);
+    assert_warns(&["/api, listeners: [https]", "/, listeners: [internal]"], &["of other listeners"]);
+}
+
+#[test]
+fn a_deliberate_or_impossible_fall_through_is_not_reported() {
+    let admin = "/app/admin, hosts: a.test, sources: 10.0.0.0/8";
+    for others in [
+        &["/app/other"][..],
+        &["/, hosts: b.test"],
+        &["/; ip_restriction: {allow: 10.1.0.0/16}"],
+        &["/", "/app; BLOCK"],
+        &["/", "/app/admin, hosts: a.test"],
+    ] {
+        assert_clean(&[&[admin][..], others].concat());
+    }
+    assert_clean(&["/, hosts: staging.test; KEY", "/"]);
+    assert_clean(&["/shop, claims: {plan: gold}; KEY", "/shop"]);
+}
+
+#[test]
+fn a_request_that_gains_nothing_is_only_a_warning() {
+    for lines in [
+        ["{regex: '/v[0-9]+/admin/.*'}; KEY", "/; upstream: other"],
+        ["{regex: '/v[0-9]+/admin/.*'}; KEY", "/; rewrite: {prefix: /public}"],
+        ["/, hosts: staff.test; KEY", "/api; upstream: other"],
+        ["/, hosts: staff.test; KEY, rewrite: {host: staff}", "/api; rewrite: {host: api}"],
+        ["/, hosts: staff.test; respond: {status: 503}", "/api, methods: GET"],
+        ["/; BLOCK, priority: -1", "/"],
+        ["/api, sources: 10.0.0.0/8", "/; upstream: other"],
+        ["/api, sources: 10.0.0.0/8", "/; KEY"],
+    ] {
+        assert_warns(&lines, &[]);
+    }
+}
+
+#[test]
+fn a_redirect_to_https_needs_precedence() {
+    let redirect = "/, scheme: http; redirect: {status: 308, scheme: https}";
+    for open in ["/api", "/, methods: POST", "/, hosts: a.test", "/api, listeners: [http, https]"] {
+        assert_unsafe(&[redirect, open], &["\"r1\" is more specific"]);
+        assert_clean(&[&format!("{redirect}, priority: 1"), open]);
+    }
+    assert_unsafe(&[redirect, "/; priority: 1"], &["still serves plain HTTP"]);
+    assert_unsafe(&[&redirect.replace("scheme: http;", "listeners: http;"), "/api"], &["plain HTTP"]);
+
+    for exception in [
+        "/",
+        "/api, scheme: https",
+        "/api, listeners: https",
+        "/health; priority: 1",
+        "/.well-known/acme-challenge",
+        "{regex: '/a.*'}, scheme: https",
+    ] {
+        assert_clean(&[redirect, exception]);
+    }
+}
+
+#[test]
+fn a_detour_is_found_behind_a_redirect_an_alias_and_the_root() {
+    let redirect = "/, scheme: http; priority: 9, redirect: {status: 308, scheme: https}";
+    let stripped = "/v1; strip_prefix: true";
+    assert_unsafe(&["/admin; KEY", stripped, redirect], &["https://any.example/v1/admin`"]);
+    assert_unsafe(&["/admin; KEY", "/v1; upstream: alias, strip_prefix: true"], &["/v1/admin`"]);
+    assert_unsafe(&["/admin, sources: 10.0.0.0/8", stripped], &["serves other networks"]);
+    assert_unsafe(&["/admin; KEY", stripped, "{exact: /v1/admin}; BLOCK"], &["/v1/admin/`"]);
+    assert_unsafe(&["/; KEY", stripped], &["/v1/`"]);
+    assert_clean(&["/; KEY", "/v1; rewrite: {prefix: /public}", "/health; rewrite: {path: /}"]);
+}
+
+#[test]
+fn the_path_to_which_a_protected_route_rewrites_must_not_be_open() {
+    let protected = "/staff; KEY, rewrite: {prefix: /internal}";
+    assert_unsafe(&[protected, "/"], &["any.example/internal`"]);
+    assert_clean(&[protected, "/", "/internal; BLOCK"]);
+    assert_clean(&[protected, "/", "/internal"]);
+}
+
+#[test]
+fn a_protection_in_foreign_syntax_is_unsafe_if_another_route_serves_its_requests() {
+    for (written, fixed, advice) in [
+        ("'/users/:id'; KEY", "{template: '/users/{id}'}; KEY", "{template: \"/users/{id}\"}"),
+        ("'/(a|b)'; KEY", "{regex: '/(a|b).*'}; KEY, priority: 1", "`priority: 1`"),
+        ("{regex: '/a/*$'}; KEY, priority: 1", "{regex: '/a/.*'}; KEY, priority: 1", "`/.*`"),
+        ("/a, methods: DELTE; KEY", "/a, methods: DELETE; KEY", "`DELETE`"),
+        ("/a, hosts: _; KEY", "/a; KEY", "omit `hosts`"),
+        ("/a, sources: 0.0.0.0; BLOCK", "/a; BLOCK", "0.0.0.0/0"),
+        ("/a, headers: {x-request-id: a}; BLOCK", "/a, headers: {x-id: a}; BLOCK", "another header"),
+        ("/a, headers: {x: '*bot*'}; BLOCK", "/a, headers: {x: {regex: '.*bot.*'}}; BLOCK", "\".*bot.*\""),
+        ("/a, query: {x: '~*^bot'}; BLOCK", "/a, query: {x: {regex: 'bot.*'}}; BLOCK", "{regex: "),
+    ] {
+        for open in ["/", "/, hosts: shop.test"] {
+            let help = assert_unsafe(&[written, open], &[]);
+            assert!(help.contains(advice), "{written}: {help}");
+            assert_clean(&[fixed, open]);
+        }
+        assert_clean(&[written]);
+    }
+
+    assert_clean(&["'/users/:id'", "/"]);
+    assert_clean(&["'/users/:id'; KEY", "/users; KEY", "/"]);
+    assert_clean(&["'/users/:id'; KEY", "/; upstream: other"]);
+}
+
+#[test]
+fn a_route_of_the_quota_service_can_be_bypassed_too() {
+    let admin = "{regex: '/v[0-9]+/admin/.*'}; KEY, respond: {status: 200}";
+    assert_unsafe(&[admin, "/; respond: {status: 200}"], &["requires no credential"]);
+    assert_warns(&[admin, "/; respond: {status: 200, body: hello}"], &["never gets a request"]);
+}
+
+#[test]
+fn one_suppression_accepts_one_hole_and_the_warning_of_the_parser() {
+    for protected in ["{regex: '/v[0-9]+/admin/.*'}; KEY", "'/users/:id'; KEY", "/admin, hosts: _; KEY"] {
+        let checked = config::gateway::parse(&source(&[protected, "/"])).expect("it is valid");
+        let labeled = Suppressions::read("", &checked.value.routes).apply(lint(&checked.value));
+        let (_, id) = labeled[0].found.split_once("[ID ").expect("an ID");
+        let suppressions = Suppressions::read(&format!("# suppress-warning: {id}"), &checked.value.routes);
+
+        assert_eq!(findings(&checked.value, &|it| suppressions.contains(it)), [], "{protected}");
+        let mut of_route = checked.warnings.iter().filter(|it| it.path.starts_with("routes"));
+        assert!(of_route.all(|it| suppressions.contains(it)), "{protected}");
+    }
+}
+
+#[test]
+fn no_warning_hides_an_unsafe_setting() {
+    // given a route whose first finding is a warning
+    assert_unsafe(&["/, hosts: staff.test; KEY", "/a; upstream: other", "/b"], &["staff.test/b`"]);
+
+    // given more dead routes than are reported, and then a hole
+    let dead = (0..2 * DIAGNOSTICS_MAX).map(|number| format!("/dead/{number}"));
+    let rest = ["/dead; priority: 1", "/admin; KEY", "/v1; strip_prefix: true"].map(String::from);
+    let lines = Vec::from_iter(dead.chain(rest));
+    let found = lint(&routes(&Vec::from_iter(lines.iter().map(String::as_str))));
+    assert_eq!(found[0].severity, Severity::Unsafe, "{}", found[0]);
+    assert_eq!(found.len(), 1 + DIAGNOSTICS_MAX + 1);
 }
 
 #[test]
 fn ten_thousand_routes_take_a_few_steps_each() {
     // given 1,000 protected hosts, each with nine public paths
-    let kinds = routes(&["/; KEY", "/p"]);
+    let mut configuration = routes(&["/; KEY", "/p"]);
     let route = |number: usize| {
-        let mut route = kinds[(number % 10).min(1)].clone();
+        let mut route = configuration.routes[(number % 10).min(1)].clone();
         route.matches.hosts = vec![format!("h{}.test", number / 10)];
         if route.access.credentials().is_none() {
             route.matches.path = Path::Prefix(format!("/p{}", number % 10));
         }
         route
     };
-    let mut all: Vec<Route> = (0..10_000).map(route).collect();
+    configuration.routes = (0..10_000).map(route).collect();
     // when the last host gets a dead route, then it is found within 50 steps per route
-    all[9_999].priority = -1;
-    let found = Analysis::new(&[], &all, 50 * all.len()).run();
+    configuration.routes[9_999].priority = -1;
+    let found = Analysis::new(&configuration, &|_| false, 50 * 10_000).run();
     assert_eq!(found.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["routes[9999].match"]);
 }
 
 #[test]
-fn an_incomplete_analysis_is_reported() {
-    let found = Analysis::new(&[], &routes(&["/a", "/b"]), 1).run();
-    assert!(matches!(found.as_slice(), [only] if only.found.contains("only some were checked")), "{found:?}");
+fn an_incomplete_analysis_is_unsafe_if_the_routes_differ_in_their_protections() {
+    for (second, severity) in [
+        ("/b", Severity::Warning),
+        ("/b; KEY", Severity::Unsafe),
+        ("/b, sources: 10.0.0.0/8", Severity::Unsafe),
+    ] {
+        let found = Analysis::new(&routes(&["/a", second]), &|_| false, 1).run();
+        let labeled = Suppressions::default().apply(found);
+        let [only] = labeled.as_slice() else { panic!("{labeled:?}") };
+        assert!(only.found.contains("only some were checked"), "{only}");
+        assert_eq!(only.severity, severity, "{second}");
+        assert_eq!(only.found.contains("[ID "), severity == Severity::Unsafe, "{only}");
+    }
 }

@@ -192,7 +192,7 @@ fn may_approve(route: &Route) -> bool {
 }
 
 /// By the name of the upstream. One service often has several upstreams, for example with different timeouts.
-fn service_numbers(upstreams: &[Upstream]) -> FxHashMap<&str, usize> {
+pub(crate) fn service_numbers(upstreams: &[Upstream]) -> FxHashMap<&str, usize> {
     let mut by_endpoints = FxHashMap::default();
     let mut numbers = FxHashMap::default();
     for (index, upstream) in upstreams.iter().enumerate() {

@@ -196,15 +196,18 @@ fn lints_follow_the_order() {
     let admin = "listeners: any, path: /admin; upstream: u, access: {api_keys: true}";
     for (routes, expected) in [
         ([admin, root], None),
-        (["path: /; upstream: u, access: public, priority: 9", admin], None),
+        (["path: /; upstream: u, access: public, priority: 9", admin], Some("of other listeners")),
         ([admin, "listeners: any, path: /; access: public, redirect: {status: 301, scheme: https}"], None),
         ([admin, "listeners: any, path: /; access: public, redirect: {status: 301}"], Some("forever")),
         ([root, admin], Some("never gets a request.")),
         (["listeners: any, path: /, methods: GET", admin], Some("can be bypassed")),
+        ([admin, "listeners: any, path: /, hosts: a.test"], Some("its host is more specific")),
+        (["listeners: any, path: /admin, sources: 10.0.0.0/8", root], Some("outside these networks")),
+        (["listeners: sites, path: /admin", root], Some("of other listeners")),
         ([root, "listeners: one, path: /"], Some("on the listener `one`")),
     ] {
         let configuration = configuration(&routes);
-        let found = lint::warnings(&configuration.listeners, &configuration.routes);
+        let found = lint::findings(&configuration, &|_| false);
         assert_eq!(found.len(), usize::from(expected.is_some()), "{routes:?}: {found:?}");
         assert!(found.iter().zip(expected).all(|(it, part)| it.found.contains(part)), "{found:?}");
     }
