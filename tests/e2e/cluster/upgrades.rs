@@ -227,7 +227,7 @@ fn a_node_opens_the_data_of_every_older_version() {
         keep(&name);
     }
     let versions: Vec<_> = std::fs::read_dir(kept()).expect("there are some").collect();
-    assert!(versions.len() >= 11, "only {} versions were kept", versions.len());
+    assert!(versions.len() >= 12, "only {} versions were kept", versions.len());
 
     for version in versions {
         let version = version.expect("readable").path();

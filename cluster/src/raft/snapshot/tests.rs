@@ -362,7 +362,7 @@ fn released(release: &str) -> Vec<u8> {
 #[test]
 fn snapshots_from_format_3_on_are_written_back_byte_for_byte() {
     let protocols = (4..=8).map(|protocol| format!("protocol-{protocol}"));
-    for release in protocols.chain(["6884261", "c3ed611e", "a9cf5237"].map(String::from)) {
+    for release in protocols.chain(["6884261", "c3ed611e", "a9cf5237", "023b0637"].map(String::from)) {
         let bytes = released(&release);
         let content = read(std::slice::from_ref(&bytes), CHUNK_BYTES).expect("it is intact");
         assert!(records(&content).concat() == bytes, "{release}");
