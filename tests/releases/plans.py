@@ -1,6 +1,6 @@
 """Upgrades three nodes with 100,000 tenants on plans one by one, and verifies that each tenant has the same limits and usage.
 
-    python3 tests/releases/plans.py --old target/releases/quorumgate-a9cf5237 --new target/release/quorumgate [--tenants 2000]
+    python3 tests/releases/plans.py --old target/releases/quorumgate-023b0637 --new target/release/quorumgate [--tenants 2000]
 
 Some tenants have own limits, a billing anchor, a scheduled downgrade, or an API key with own limits. A tenant's limits are read from the
 `RateLimit-Policy` of a real request. After the upgrade a plan is edited, and the month ends on clocks that the test moves.

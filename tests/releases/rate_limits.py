@@ -1,6 +1,6 @@
 """Upgrades three nodes one at a time under load, and verifies that no key exceeds the bound of its rate limit in any interval.
 
-    python3 tests/releases/rate_limits.py --old target/releases/quorumgate-a9cf5237 --new target/release/quorumgate
+    python3 tests/releases/rate_limits.py --old target/releases/quorumgate-023b0637 --new target/release/quorumgate
 
 Each quota has three kinds of keys, so that every restart and the protocol switch meet empty, partly used and full buckets:
 

@@ -1,6 +1,6 @@
 """Upgrades a cluster from the binary of a release, and verifies that it keeps its replicated state.
 
-    python3 tests/releases/upgrade.py --old target/releases/quorumgate-a9cf5237 --new target/release/quorumgate
+    python3 tests/releases/upgrade.py --old target/releases/quorumgate-023b0637 --new target/release/quorumgate
 
 The old release writes every kind of state twice: into a snapshot, and into the Raft log after it. The new version must serve that state,
 carry it through a snapshot of its own to a node with an empty disk, and accept changes. For upgrades under load, see rate_limits.py and

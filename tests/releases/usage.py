@@ -1,6 +1,6 @@
 """Upgrades a cluster from a release with calendar quotas, and verifies that it has the same usage and credit.
 
-    python3 tests/releases/usage.py --old target/releases/quorumgate-a9cf5237 --new target/release/quorumgate
+    python3 tests/releases/usage.py --old target/releases/quorumgate-023b0637 --new target/release/quorumgate
 
 The old release counts January and a part of February, on clocks that the test moves. The new version must show the same rows, void the
 old grants, admit exactly what was left, and close February.
