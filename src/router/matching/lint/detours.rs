@@ -36,55 +36,126 @@ fn literal_prefix(path: &Path) -> String {
     }
 }
 
-/// Whether `open` deliberately leads to `target`, the first upstream path of `protected`, which is also the
-/// prefix of its own upstream paths.
-fn shares_on_purpose(open: &Route, protected: &Route, target: &str) -> bool {
-    if target.is_empty() {
-        // `/paid` and `/free` may both lead to the root. But a route for `/` is meant to protect everything.
-        let reaches_any_path = fixed_path(open).is_none() && template(open).len() <= 2;
-        return new_prefix(protected).is_some() || !reaches_any_path;
+/// Whether `open`, whose rewritten paths begin with `prefix`, deliberately leads to the paths of `protected`,
+/// whose first upstream path is `target`.
+fn is_deliberate(open: &Subject<'_>, protected: &Subject<'_>, prefix: &str, target: &str) -> bool {
+    let appends_text = template(open.route).len() > 2;
+    if protected.route.is_blocking() {
+        // It is usual to block the real name of what a rewrite publishes, such as `/v2` or `*.php`.
+        let is_regex = matches!(protected.route.matches.path, Path::Regex(_));
+        return prefix == target || fixed_path(open.route).is_some() || (appends_text && is_regex);
     }
-    // Routes share a front controller such as `/index.php`. A route that maps its prefix to the whole of the
-    // protected one offers the same API on other terms.
-    fixed_path(protected).is_some() || fixed_path(open).is_none()
+
+    // One API may be offered to two kinds of callers, such as those with a key and those with a token.
+    let has_other_callers = !protection::is_open(open.route)
+        && (protection::missing(open, protected).is_some() || !open.route.matches.sources.is_empty());
+    if has_other_callers && serves_all_of(open.route, protected.route) {
+        return true;
+    }
+
+    // Routes share a front controller such as `/index.php`, and the root page.
+    let leads_to_root_page = target.is_empty() && fixed_path(open.route).is_some();
+    prefix == target && (fixed_path(protected.route).is_some() || leads_to_root_page || appends_text)
+}
+
+/// Whether `open` maps its prefix to the one below which all upstream paths of `protected` are.
+fn serves_all_of(open: &Route, protected: &Route) -> bool {
+    let own = new_prefix(protected).unwrap_or_else(|| protected.matches.path.text().to_owned());
+    fixed_path(open).is_none()
+        && new_prefix(open).is_some_and(|theirs| theirs.trim_end_matches('/') == own.trim_end_matches('/'))
 }
 
 impl Analysis<'_> {
     pub(super) fn check_detours(&self, protected: &Subject<'_>) {
+        if protected.route.is_blocking() {
+            for hidden in self.routes_behind(protected) {
+                self.check_rewriters(protected, hidden);
+            }
+            return;
+        }
+        self.check_rewriters(protected, protected);
+
+        // Routes often share the root, or a front controller, on purpose.
+        let has_own_target = fixed_path(protected.route).is_none()
+            && new_prefix(protected.route).is_some_and(|prefix| !prefix.trim_end_matches('/').is_empty());
+        if has_own_target && let Some(first) = protected.paths.first() {
+            let target = forwarded_path(protected.route, first);
+            self.check_direct_request(protected, target.trim_end_matches('/'));
+        }
+    }
+
+    /// The routes that would get the requests of `blocking` without it, and whose services it therefore
+    /// guards. A block below a rewritten prefix, such as `/v1/beta`, may be meant for that prefix alone.
+    fn routes_behind<'s>(&'s self, blocking: &Subject<'_>) -> Vec<&'s Subject<'s>> {
+        // A block of one scheme enforces the other, and hides no path.
+        if self.rewriters.is_empty() || blocking.route.matches.scheme.is_some() {
+            return Vec::new();
+        }
+
+        let is_root = |subject: &Subject<'_>| subject.route.matches.path.text() == "/";
+        let mut wider: Vec<&'s Subject<'s>> =
+            self.rivals(blocking, |other| !other.services.is_empty() && blocking.has_paths_within(other));
+        let mut closer = wider.clone();
+        closer.retain(|other| !is_root(other));
+
+        wider.retain(|route| {
+            self.spend(EXAMPLE_STEPS + closer.len());
+            if self.is_exhausted() || (new_prefix(route.route).is_some() && !is_root(route)) {
+                return false;
+            }
+            let Some(example) = Example::all(blocking, route, &blocking.paths).next() else { return false };
+            !closer.iter().any(|other| {
+                other.host_fit(example.host).is_some()
+                    && other.entry.is_match(&example.input())
+                    && example.candidate(other).is_preferred_to(&example.candidate(route))
+            })
+        });
+        wider
+    }
+
+    /// Checks the routes that rewrite paths for the service of `forwarding`. That is `protected` itself, or a
+    /// route behind it if `protected` blocks its requests.
+    fn check_rewriters(&self, protected: &Subject<'_>, forwarding: &Subject<'_>) {
         let Some(first) = protected.paths.first() else { return };
-        let target = forwarded_path(protected.route, first);
+        let target = forwarded_path(forwarding.route, first);
         let target = target.trim_end_matches('/');
 
         let prefixes = target.match_indices('/').map(|(at, _)| &target[..at]).chain([target]);
         for prefix in prefixes {
             let lists =
-                protected.services.iter().filter_map(|it| self.rewriters.get(&(*it, prefix.to_owned())));
+                forwarding.services.iter().filter_map(|it| self.rewriters.get(&(*it, prefix.to_owned())));
             for open in lists.flatten().map(|index| &self.subjects[*index]) {
                 if self.is_exhausted() || !self.report.wants(protected, Severity::Unsafe) {
                     return;
                 }
-                self.spend(1);
-                if prefix != target || !shares_on_purpose(open.route, protected.route, target) {
-                    self.check_rewrite_to(protected, open, prefix);
+                self.spend(1 + protection::comparison_steps(protected.route, open.route));
+
+                // A blocked path may be served to callers who pass further checks.
+                let is_stricter =
+                    protected.route.is_blocking() && protection::missing(open, forwarding).is_some();
+                if !is_stricter
+                    && protection::may_expose(protected, open)
+                    && protection::may_expose(forwarding, open)
+                {
+                    self.check_rewrite_to(protected, forwarding.route, open, prefix, target);
                 }
             }
         }
-
-        // Routes often share the root, or a front controller, on purpose.
-        let has_own_target = fixed_path(protected.route).is_none()
-            && new_prefix(protected.route).is_some_and(|prefix| !prefix.trim_end_matches('/').is_empty());
-        if has_own_target {
-            self.check_direct_request(protected, target);
-        }
     }
 
-    /// Reports that `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`, as a
-    /// stripped `/v1` does with `/v1/admin`.
-    fn check_rewrite_to(&self, protected: &Subject<'_>, open: &Subject<'_>, new_prefix: &str) {
-        self.spend(protection::comparison_steps(protected.route, open.route));
+    /// Reports that `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`, as
+    /// a stripped `/v1` does with `/v1/admin`. `first_target` is the first upstream path of `protected`.
+    fn check_rewrite_to(
+        &self,
+        protected: &Subject<'_>,
+        forwarding: &Route,
+        open: &Subject<'_>,
+        new_prefix: &str,
+        first_target: &str,
+    ) {
         let of_conditions = protection::missing_conditions(protected.route, open.route);
         let Some(missing) = protection::missing(protected, open).or(of_conditions) else { return };
-        if !protection::may_expose(protected, open) {
+        if is_deliberate(open, protected, new_prefix, first_target) {
             return;
         }
 
@@ -93,7 +164,8 @@ impl Analysis<'_> {
         let template = template(open.route);
         let old_prefix = literal_prefix(&open.route.matches.path);
 
-        for target in self.targets(protected, template) {
+        for guarded in self.guarded_paths(protected, template) {
+            let target = forwarded_path(forwarding, &guarded);
             let Some(rest) = target.strip_prefix(new_prefix) else { continue };
             let mut paths = vec![format!("{}{rest}", old_prefix.trim_end_matches('/'))];
             paths.extend(reverse_rewrite::request_paths(open, template, &target));
@@ -102,9 +174,21 @@ impl Analysis<'_> {
             }
             self.spend(EXAMPLE_STEPS * paths.len());
 
-            // An unchanged path is a matter of precedence, which `check_bypass` checks.
-            paths.retain(|path| *path != target && forwarded_path(open.route, path) == target);
-            if let Some(example) = paths.iter().find_map(|path| self.request_to(open, conditions, path)) {
+            // A path that both routes forward alike is a matter of precedence, which other checks cover.
+            paths.retain(|path| {
+                let is_shared = protected.matches_path(path) && forwarded_path(forwarding, path) == target;
+                !is_shared && *path != target && forwarded_path(open.route, path) == target
+            });
+
+            // The request gains nothing if an exception, such as one for GET, admits it to the guarded path.
+            let is_guarded = |example: &Example<'_>| {
+                let mut direct = example.clone();
+                direct.path.clone_from(&guarded);
+                of_conditions.is_some() || self.is_winner(protected, &direct)
+            };
+            if let Some(example) =
+                paths.iter().find_map(|it| self.request_to(open, conditions, it, &is_guarded))
+            {
                 return self.report_detour(protected, open, missing, &example, &target);
             }
         }
@@ -128,7 +212,7 @@ impl Analysis<'_> {
             let conditions = if of_conditions.is_some() { open } else { protected };
             if let Some(missing) = protection::missing(protected, open).or(of_conditions)
                 && !self.is_exhausted()
-                && let Some(example) = self.request_to(open, conditions, target)
+                && let Some(example) = self.request_to(open, conditions, target, &|_| true)
             {
                 self.report_detour(protected, open, missing, &example, target);
             }
@@ -149,7 +233,7 @@ impl Analysis<'_> {
         );
 
         let path = &example.path;
-        let help = if protected.route.matches.path.text() == "/" {
+        let help = if serves_all_of(open.route, protected.route) {
             format!(
                 "protect route {open} too, or confine it to its own paths, as in \
                  `rewrite: {{prefix: /public}}`"
@@ -165,25 +249,28 @@ impl Analysis<'_> {
         self.report.add(protected, protected.finding(Severity::Unsafe, "match", sentence, help));
     }
 
-    /// Upstream paths of `protected`. For `/admin` and the template `/{page*}.php`, they include
+    /// Paths whose requests `protected` gets. For `/admin` and the template `/{page*}.php`, they include
     /// `/admin/x.php`.
-    fn targets(&self, protected: &Subject<'_>, template: &[Part]) -> Vec<String> {
+    fn guarded_paths(&self, protected: &Subject<'_>, template: &[Part]) -> Vec<String> {
         let mut paths = protected.paths.clone();
         if let ([first, ..], [_, .., Part::Literal(suffix)]) = (protected.paths.as_slice(), template) {
             let below = ["", "/x"].map(|name| format!("{}{name}{suffix}", first.trim_end_matches('/')));
             paths.extend(below);
         }
 
-        paths.retain(|path| path.starts_with('/') && self.request_to(protected, protected, path).is_some());
-        paths.iter().map(|path| forwarded_path(protected.route, path)).collect()
+        paths.retain(|path| {
+            path.starts_with('/') && self.request_to(protected, protected, path, &|_| true).is_some()
+        });
+        paths
     }
 
-    /// A request for `path` that meets the conditions of both routes, and that `subject` gets.
+    /// A wanted request for `path` that meets the conditions of both routes, and that `subject` gets.
     fn request_to<'e>(
         &self,
         subject: &'e Subject<'_>,
         other: &'e Subject<'_>,
         path: &str,
+        is_wanted: &dyn Fn(&Example<'_>) -> bool,
     ) -> Option<Example<'e>> {
         // `Example::all` needs some path that lives as long as the routes.
         let placeholder = subject.paths.first().or(other.paths.first())?;
@@ -192,6 +279,7 @@ impl Analysis<'_> {
                 path.clone_into(&mut example.path);
                 example
             });
-        examples.find(|example| !self.is_exhausted() && self.is_winner(subject, example))
+        examples
+            .find(|example| !self.is_exhausted() && self.is_winner(subject, example) && is_wanted(example))
     }
 }

@@ -112,13 +112,18 @@ pub(super) fn comparison_steps(one: &Route, other: &Route) -> usize {
     }
 }
 
+/// Whether the route requires neither a credential nor a listed address.
+pub(super) fn is_open(route: &Route) -> bool {
+    route.access.required().is_none()
+        && route.forward_auth.is_none()
+        && route.ip_restriction.as_ref().is_none_or(|lists| lists.allow.is_empty())
+        && route.matches.sources.is_empty()
+}
+
 /// Like [`missing`], for a route that only its listeners or its sources protect.
 pub(super) fn missing_conditions(route: &Route, other: &Route) -> Option<Missing> {
-    let is_open = other.access.required().is_none()
-        && other.forward_auth.is_none()
-        && other.ip_restriction.as_ref().is_none_or(|lists| lists.allow.is_empty())
-        && other.matches.sources.is_empty();
-    if !is_open {
+    // The conditions of a blocking route select whom it rejects.
+    if route.is_blocking() || !is_open(other) {
         return None;
     }
 

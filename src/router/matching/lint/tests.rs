@@ -280,7 +280,6 @@ fn exceptions_and_partial_overlaps_are_not_reported() {
         &["/, hosts: a.test; KEY", "/robots.txt; respond: {status: 200}", "/api; KEY"],
         &["{regex: '/v[1-3]/.*'}", "/v1", "/v3"],
         &["{regex: '/a/.+'}", "{template: '/a/{id}'}"],
-        &["/paid; KEY, strip_prefix: true", "/free; strip_prefix: true"],
         &["/admin; KEY", "/old; rewrite: {path: /}", "/v1; rewrite: {prefix: /public}"],
         &["/a", "{exact: /a}", "{template: '/a/{id}'}"],
         &["/a", "/a, methods: [GET, POST]", "/a, scheme: http"],
@@ -394,6 +393,45 @@ fn a_detour_is_found_behind_a_redirect_an_alias_and_the_root() {
     assert_unsafe(&["/admin; KEY", stripped, "{exact: /v1/admin}; BLOCK"], &["/v1/admin/`"]);
     assert_unsafe(&["/; KEY", stripped], &["/v1/`"]);
     assert_clean(&["/; KEY", "/v1; rewrite: {prefix: /public}", "/health; rewrite: {path: /}"]);
+}
+
+#[test]
+fn two_prefixes_of_one_service_need_the_same_protection() {
+    let paid = "/paid; KEY, strip_prefix: true";
+    let help = assert_unsafe(&[paid, "/free; strip_prefix: true"], &["any.example/free/`"]);
+    assert!(help.contains("`rewrite: {prefix: /public}`"), "{help}");
+    assert_unsafe(&["/paid; KEY, rewrite: {prefix: /v2}", "/free; rewrite: {prefix: /v2}"], &["/free`"]);
+    assert_unsafe(&["/a; access: {api_keys: true, scopes: admin}, strip_prefix: true", paid], &["scopes"]);
+
+    for other in [
+        "/free; rewrite: {prefix: /public}",
+        "/free; KEY, strip_prefix: true",
+        "/paid, methods: GET; strip_prefix: true",
+        "/office; ip_restriction: {allow: 10.0.0.0/8}, strip_prefix: true",
+    ] {
+        assert_clean(&[paid, other]);
+    }
+}
+
+#[test]
+fn a_blocked_path_must_not_be_reached_through_a_rewrite() {
+    let blocked = "/metrics; BLOCK";
+    let stripped = "/v1; strip_prefix: true";
+    assert_unsafe(&[blocked, "/", stripped], &["any.example/v1/metrics`"]);
+    assert_clean(&[blocked, "/", stripped, "/v1/metrics; BLOCK"]);
+
+    for lines in [
+        [blocked, "/; upstream: other", stripped],
+        [blocked, "/", "/stats; rewrite: {prefix: /metrics}"],
+        ["/v2/beta; BLOCK", "/v2; strip_prefix: true", stripped],
+        [
+            "{regex: '/.*[.]php$'}; BLOCK, priority: 1",
+            "/",
+            "{regex: '/p/(?<a>[a-z]+)'}; rewrite: {template: '/{a}.php'}",
+        ],
+    ] {
+        assert_clean(&lines);
+    }
 }
 
 #[test]
