@@ -23,6 +23,7 @@ use super::grpc_framing::MessageScanner;
 use super::grpc_web::{Encoding, RequestDecoder};
 use super::head;
 use super::http2_body::Http2Body;
+use super::readings::FormScanner;
 use super::replay::Tee;
 use super::upload::Upload;
 use crate::rejection::Rejection;
@@ -42,6 +43,9 @@ pub enum BodyError {
     Malformed,
     #[error("invalid base64 in a gRPC-Web body")]
     InvalidBase64,
+    /// A form names a method with which the request has not been checked.
+    #[error("a form overrides the method too late")]
+    LateOverride,
     #[error("the connection failed before the end of the body")]
     Broken,
 }
@@ -54,6 +58,9 @@ impl From<BodyError> for Rejection {
             BodyError::TimedOut | BodyError::UploadStalled => Self::BodyTooSlow,
             BodyError::Malformed => Self::Malformed { why: "the body has an invalid chunked encoding" },
             BodyError::InvalidBase64 => Self::Malformed { why: "the gRPC-Web body is not valid base64" },
+            BodyError::LateOverride => Self::Malformed {
+                why: "`_method` must be in the query, or at the beginning of a form that has a Content-Type",
+            },
             BodyError::Broken => Self::ClientGone,
         }
     }
@@ -161,6 +168,8 @@ struct Streamed {
     limits_each_message: bool,
     /// Headers that the route removes are removed from the trailers, too.
     edits: Option<Arc<RouteEdits>>,
+    /// Fails the body if it names a further method.
+    form: Option<Box<FormScanner>>,
 }
 
 #[derive(Debug)]
@@ -217,6 +226,7 @@ impl ClientBody {
             messages: None,
             limits_each_message: false,
             edits: None,
+            form: None,
         };
         Self { streamed: Some(Box::new(streamed)), upload: None }
     }
@@ -225,11 +235,20 @@ impl ClientBody {
         Self::default()
     }
 
-    /// Replaces the size limit. No data must have been read yet.
-    pub(crate) fn set_limit(&mut self, bytes_max: u64) {
-        if let Some(streamed) = &mut self.streamed {
-            streamed.bytes_max = bytes_max;
-            streamed.left_bytes = bytes_max;
+    /// Replaces the size limit. All data that was read must have been put back. Returns whether that data is
+    /// within the limit.
+    #[inline]
+    pub(crate) fn set_limit(&mut self, bytes_max: u64) -> bool {
+        self.streamed.as_mut().is_none_or(|streamed| streamed.set_limit(bytes_max, 0))
+    }
+
+    /// Scans what the client has yet to send. The body fails instead of the piece that names a further method.
+    pub fn set_form_scanner(&mut self, scanner: Box<FormScanner>) {
+        let Some(streamed) = &mut self.streamed else { return };
+        match &mut streamed.source {
+            Source::Client(_) => streamed.form = Some(scanner),
+            Source::Resumed(_, rest) => rest.set_form_scanner(scanner),
+            Source::Memory(_) => {}
         }
     }
 
@@ -318,6 +337,21 @@ impl ClientBody {
 }
 
 impl Streamed {
+    /// `read_bytes` of the body precede this part of it.
+    fn set_limit(&mut self, bytes_max: u64, read_bytes: u64) -> bool {
+        if let Source::Resumed(read, rest) = &mut self.source {
+            let read_bytes = read_bytes + read.iter().map(|data| data.len() as u64).sum::<u64>();
+            return match &mut rest.streamed {
+                Some(rest) => rest.set_limit(bytes_max, read_bytes),
+                None => read_bytes <= bytes_max,
+            };
+        }
+
+        self.bytes_max = bytes_max;
+        self.left_bytes = bytes_max.saturating_sub(read_bytes);
+        read_bytes <= bytes_max
+    }
+
     /// The next frame. Frames from the client are subject to the read timeout and the size limit.
     ///
     /// - `is_answered`: whether the response has begun.
@@ -370,6 +404,11 @@ impl Streamed {
 
         if frame.data_ref().is_some_and(|data| !self.count_against_limit(data)) {
             return Poll::Ready(Some(Err(BodyError::TooLarge { bytes_max: self.bytes_max })));
+        }
+        if let (Some(form), Some(data)) = (&mut self.form, frame.data_ref())
+            && form.scan(data)
+        {
+            return Poll::Ready(Some(Err(BodyError::LateOverride)));
         }
         Poll::Ready(Some(Ok(frame)))
     }

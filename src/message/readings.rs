@@ -10,10 +10,12 @@
 //! |---|---|---|
 //! | The path is split or decoded differently. | `/admin%2Fusers`, `//x/admin` | [`other_paths`] |
 //! | A parameter stays part of its segment. | `/free;x` is not `/free` | [`other_paths`] |
-//! | A header or the query overrides the method. | `?_method=DELETE` | [`method_overrides`] |
+//! | A header, the query or a form overrides the method. | `?_method=DELETE` | [`method_overrides`] |
 //! | Letter case or a trailing slash is ignored. | `/Admin/` | a lenient comparison of each path |
 //!
 //! The last one has too many spellings to list. A route turns it off with `accept`.
+
+mod form;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -22,13 +24,14 @@ use config::path_normalization::{self, Interpretation, NormalizedPath, after_hos
 use http::{HeaderMap, HeaderName, Method};
 use percent_encoding::percent_decode_str;
 
+pub use self::form::{FormMethods, FormScanner};
 use crate::header_values;
 use crate::paths::{after_prefix, parsed_name};
 
 const OVERRIDE_HEADERS: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
 const OVERRIDE_PARAMETER: &str = "_method";
 
-/// The methods that the query can name. Applications also use `_method` for the name of a procedure.
+/// The methods that the query or a form can name. Applications also use `_method` for the name of a procedure.
 const PARAMETER_METHODS: [&str; 23] = [
     "CONNECT",
     "COPY",
@@ -91,9 +94,15 @@ fn without_host(prefix: &str, path: &str) -> Option<String> {
 
 /// The methods other than `method` that a request asks its upstream to run, in upper case.
 ///
-/// Most frameworks honor an override only on a POST, but some do on any method. The body is not searched.
-pub fn method_overrides(method: &str, headers: &HeaderMap, query: Option<&str>) -> BTreeSet<String> {
-    let mut methods = BTreeSet::new();
+/// Most frameworks honor an override only on a POST, but some do on any method. `in_form` is what a
+/// [`FormScanner`] has found in the body.
+pub fn method_overrides(
+    method: &str,
+    headers: &HeaderMap,
+    query: Option<&str>,
+    in_form: FormMethods,
+) -> BTreeSet<String> {
+    let mut methods: BTreeSet<String> = in_form.names().map(str::to_owned).collect();
 
     for name in headers.keys().filter(|name| is_override_header(name)) {
         let items = headers.get_all(name).iter().flat_map(header_values::items);
@@ -115,7 +124,7 @@ pub fn method_overrides(method: &str, headers: &HeaderMap, query: Option<&str>) 
     methods
 }
 
-/// A quick test that is `false` for most requests without [`method_overrides`].
+/// A quick test that is `false` for most requests whose head has no [`method_overrides`].
 #[inline]
 pub fn may_override_method(headers: &HeaderMap, query: Option<&str>) -> bool {
     headers.keys().any(is_override_header)
@@ -158,7 +167,7 @@ mod tests {
     fn overrides_of_post(headers: &[(&'static str, &'static str)], query: &str) -> String {
         let pairs = headers.iter().map(|&(name, value)| (HeaderName::from_static(name), value));
         let headers = pairs.map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
-        Vec::from_iter(method_overrides("POST", &headers, Some(query))).join(" ")
+        Vec::from_iter(method_overrides("POST", &headers, Some(query), FormMethods::default())).join(" ")
     }
 
     #[test]

@@ -28,6 +28,7 @@ use super::body::ClientBody;
 use super::caller::Caller;
 use super::grpc_web::GrpcWebCall;
 use super::header_set::HeaderSet;
+use super::readings::FormMethods;
 use super::request_id::{self, RequestId};
 use super::variables::Variables;
 use super::{credential, forwarded, head, max_forwards, named_values, paths, readings};
@@ -66,6 +67,7 @@ struct Inner {
     is_preflight: bool,
     proxy_request_id: Option<Box<str>>,
     variables: Option<Arc<Variables>>,
+    form_methods: FormMethods,
 }
 
 impl Received {
@@ -146,6 +148,7 @@ impl Received {
             is_preflight,
             proxy_request_id,
             variables: None,
+            form_methods: FormMethods::default(),
         };
         Ok(Self(Box::new(inner)))
     }
@@ -166,6 +169,7 @@ impl Received {
             is_preflight: false,
             proxy_request_id: None,
             variables: None,
+            form_methods: FormMethods::default(),
         }))
     }
 
@@ -177,16 +181,15 @@ impl Received {
     /// Limits the size of the body. One without a `Content-Length` fails once it exceeds the limit.
     ///
     /// # Errors
-    /// [`Rejection::BodyTooLarge`] if the `Content-Length` exceeds it.
+    /// [`Rejection::BodyTooLarge`] if the `Content-Length` exceeds it, or what has been read ahead.
     pub fn limit_body(&mut self, bytes_max: u64) -> Result<(), Rejection> {
-        if self.0.declared_bytes > bytes_max {
+        if self.0.declared_bytes > bytes_max || !self.0.body.set_limit(bytes_max) {
             return Err(Rejection::BodyTooLarge { bytes_max });
         }
-        self.0.body.set_limit(bytes_max);
         Ok(())
     }
 
-    pub(super) fn has_body(&self) -> bool {
+    pub fn has_body(&self) -> bool {
         !self.0.body.is_empty()
     }
 
@@ -232,7 +235,17 @@ impl Received {
 
     /// See [`readings::method_overrides`].
     pub fn method_overrides(&self) -> BTreeSet<String> {
-        readings::method_overrides(self.method().as_str(), self.headers(), self.query())
+        readings::method_overrides(self.method().as_str(), self.headers(), self.query(), self.form_methods())
+    }
+
+    /// The methods that its form names. Empty unless the body has been scanned.
+    #[inline]
+    pub fn form_methods(&self) -> FormMethods {
+        self.0.form_methods
+    }
+
+    pub fn set_form_methods(&mut self, methods: FormMethods) {
+        self.0.form_methods = methods;
     }
 
     pub fn version(&self) -> Version {

@@ -11,6 +11,7 @@ mod connection;
 mod contract;
 mod contract_security;
 mod expressions;
+mod form_override;
 mod llm_meter;
 
 use std::borrow::Cow;

@@ -32,6 +32,7 @@ use auth::{Verification, Verifiers};
 use charging::named_quotas::NamedQuotas;
 pub use compile::Published;
 use config::access::CredentialLocation;
+use config::ids::RouteName;
 pub use manager::Routes;
 use matching::tcp_table::TcpTable;
 use message::edits::HeaderEdits;
@@ -128,6 +129,11 @@ pub trait FindRoute: Send + Sync {
         _path: &str,
     ) -> Option<Arc<RouteRule>> {
         None
+    }
+
+    /// See [`Table::routes_by_method`].
+    fn routes_by_method(&self, _: Option<&Cohort>, _: &RouteName) -> bool {
+        false
     }
 
     /// The route whose OAuth metadata the request is for, if that route publishes it.

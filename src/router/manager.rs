@@ -275,6 +275,14 @@ impl FindRoute for Routes {
         active.of(cohort).table.nearest_on(listener, method, host, path).cloned()
     }
 
+    fn routes_by_method(&self, cohort: Option<&Cohort>, route: &RouteName) -> bool {
+        self.shared
+            .active
+            .load()
+            .as_ref()
+            .is_some_and(|active| active.of(cohort).table.routes_by_method(route))
+    }
+
     fn protected_resource(&self, cohort: Option<&Cohort>, received: &Received) -> Option<Arc<RouteRule>> {
         let active = self.shared.active.load_full()?;
         let published = active.of(cohort);

@@ -175,6 +175,13 @@ impl RouteRule {
         self.issuer_service.as_deref().into_iter().chain(self.forward_auth.as_deref())
     }
 
+    /// Whether an expression, an auth service or a contract could treat another method differently.
+    pub fn decides_by_method(&self) -> bool {
+        self.expressions.as_deref().is_some_and(RouteExpressions::reads_method)
+            || self.auth_services().next().is_some()
+            || self.contract.is_some()
+    }
+
     /// The unit of one of the route's enforced token buckets.
     pub fn unit_of(&self, quota: &QuotaRule) -> Unit {
         let mut buckets = self.charges.buckets.iter().chain(&self.pre_auth_charges.buckets);

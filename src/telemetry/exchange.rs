@@ -466,7 +466,9 @@ impl Exchange {
             Some(Ok(())) => "whole",
             Some(Err(BodyError::TooLarge { .. })) => "too-large",
             Some(Err(BodyError::TimedOut | BodyError::UploadStalled)) => "too-slow",
-            Some(Err(BodyError::Malformed | BodyError::InvalidBase64)) => "malformed",
+            Some(Err(BodyError::Malformed | BodyError::InvalidBase64 | BodyError::LateOverride)) => {
+                "malformed"
+            }
             Some(Err(BodyError::Broken)) => "client-left",
             None => "not-read",
         }

@@ -40,14 +40,8 @@ fn nanoseconds(count: usize) -> f64 {
     let begun = cpu();
     for number in 0..LOOKUPS {
         let asked = MatchInput {
-            scheme: config::action::Scheme::Http,
-            listener: "http",
             method: method.as_str(),
-            host: "api.example",
-            path: &paths[number % paths.len()],
-            query: None,
-            headers: &headers,
-            address: [192, 0, 2, 9].into(),
+            ..MatchInput::get("api.example", &paths[number % paths.len()], &headers, [192, 0, 2, 9].into())
         };
         found += usize::from(black_box(table.find(&asked, |_| true)).is_ok());
     }

@@ -43,13 +43,9 @@ impl Revision {
     pub fn takes(&self, target: &Target) -> Option<&Route> {
         let asked = MatchInput {
             method: &target.method,
-            host: &target.host,
-            path: &target.path,
             query: target.query.as_deref(),
-            headers: &target.headers,
-            address: address_of(1).into(),
             scheme: if target.is_https { Scheme::Https } else { Scheme::Http },
-            listener: "http",
+            ..MatchInput::get(&target.host, &target.path, &target.headers, address_of(1).into())
         };
         let found =
             self.table.find(&asked, |entry| access::has_claims(&target.claims, &entry.matches().claims));

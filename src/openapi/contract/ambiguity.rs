@@ -59,10 +59,12 @@ impl Call<'_> {
         let is_declared = own.parameters.iter().any(ParameterRule::is_method_override)
             || own.query.iter().any(|(name, _)| readings::is_override_parameter(name));
 
-        is_declared
-            && self.contract.call_with(method, tree, request, segments).is_none_or(|other| {
-                other.operation.security == own.security || other.operation.allows_anonymous()
-            })
+        let Some(other) = self.contract.call_with(method, tree, request, segments) else {
+            return is_declared;
+        };
+        // A field of a form is validated with the body.
+        (is_declared || !request.form_methods().is_empty())
+            && (other.operation.security == own.security || other.operation.allows_anonymous())
     }
 
     fn repeats_selecting_parameter(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
+use message::readings::FormScanner;
 use message::received::Received;
 use message::rejection::Rejection;
 use router::policy::ip_restriction::IpRule;
@@ -71,6 +72,11 @@ pub(super) async fn route(
     };
 
     record_route(&routed, exchange);
+    if routed.may_have_form()
+        && let Some(scanner) = routed.form_scanner(&gateway.services, exchange.cohort.as_ref())
+    {
+        routed = Box::pin(route_form(gateway, routed, scanner, exchange)).await?;
+    }
     if exchange.is_grpc {
         grpc_web::translate_request(&mut routed, exchange);
     }
@@ -78,6 +84,19 @@ pub(super) async fn route(
         Some(response) => Ok(Break(Box::new(response))),
         None => Ok(Continue(routed)),
     }
+}
+
+/// A form can override the method, and so select another route.
+async fn route_form(
+    gateway: &Gateway,
+    routed: Routed,
+    scanner: Box<FormScanner>,
+    exchange: &mut Exchange,
+) -> Result<Routed, Rejection> {
+    let Gateway { services, metered_bodies, limits, .. } = gateway;
+    let routed = routed.with_form_override(scanner, services, metered_bodies, limits.body_bytes_max).await?;
+    record_route(&routed, exchange);
+    Ok(routed)
 }
 
 /// Records the request's route and variables, and the headers that the route will drop.

@@ -207,7 +207,7 @@ pub(super) fn is_rpc_stream(headers: &HeaderMap) -> bool {
 }
 
 /// The next piece of `body`, or `None` at its end. Trailers are discarded.
-async fn next_data(body: &mut ClientBody) -> Result<Option<Bytes>, BodyError> {
+pub(super) async fn next_data(body: &mut ClientBody) -> Result<Option<Bytes>, BodyError> {
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
             return Ok(Some(data));

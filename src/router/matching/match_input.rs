@@ -11,6 +11,7 @@ use config::route::Condition;
 use http::header::HeaderMap;
 use message::header_names::lookalike_of;
 use message::named_values;
+use message::readings::FormMethods;
 use message::received::Received;
 
 /// The parts of a request that routes match on.
@@ -25,6 +26,8 @@ pub struct MatchInput<'a> {
     /// The text after `?`, as it was sent.
     pub query: Option<&'a str>,
     pub headers: &'a HeaderMap,
+    /// The method overrides in the body.
+    pub form_methods: FormMethods,
     /// The client's address.
     pub address: IpAddr,
     pub scheme: Scheme,
@@ -40,6 +43,7 @@ impl<'a> MatchInput<'a> {
             path: received.path(),
             query: received.query(),
             headers: received.headers(),
+            form_methods: received.form_methods(),
             address: received.address(),
             scheme: received.scheme(),
             listener: received.arrival().caller.listener(),
@@ -54,6 +58,7 @@ impl<'a> MatchInput<'a> {
             path,
             query: None,
             headers,
+            form_methods: FormMethods::default(),
             address,
             scheme: Scheme::Http,
             listener: "http",

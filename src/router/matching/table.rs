@@ -31,6 +31,7 @@ pub(super) mod variants;
 
 use std::collections::BTreeSet;
 
+use config::ids::RouteName;
 use config::listener::Listener;
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
@@ -50,6 +51,8 @@ pub struct Table<T> {
     nodes: Vec<Node>,
     /// Each listener of the configuration has a tree of its own in `nodes`.
     listeners: FxHashMap<Box<str>, ListenerTree>,
+    /// See [`Table::routes_by_method`].
+    routed_by_method: BTreeSet<RouteName>,
 }
 
 /// A prefix of paths.
@@ -110,7 +113,12 @@ impl<T> Table<T> {
         routes: impl IntoIterator<Item = (&'a Route, T)>,
     ) -> Self {
         let nodes = (0..=listeners.len()).map(|_| Node::default()).collect();
-        let mut table = Self { entries: Vec::new(), nodes, listeners: ListenerTree::by_name(listeners) };
+        let mut table = Self {
+            entries: Vec::new(),
+            nodes,
+            listeners: ListenerTree::by_name(listeners),
+            routed_by_method: BTreeSet::new(),
+        };
 
         let mut entries: Vec<_> = routes.into_iter().map(|(route, value)| Entry::new(route, value)).collect();
         for (position, entry) in entries.iter_mut().enumerate() {

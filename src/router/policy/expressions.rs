@@ -76,6 +76,7 @@ pub struct RouteExpressions {
     /// `None`: no expression reads the body.
     json_bytes_max: Option<u64>,
     reads_plan: bool,
+    reads_method: bool,
     /// The `scopes` and `any_scope` of the route's `access`.
     access_scopes: Vec<String>,
 }
@@ -185,6 +186,7 @@ impl RouteExpressions {
             headers.insert("cookie".to_owned());
         }
         let reads_json = used.iter().any(|it| it.reads().json);
+        let reads_method = used.iter().any(|it| it.reads().method);
         let reads_plan = used.iter().any(|it| it.reads().plan);
         let access = route.access.credentials().into_iter();
         let access_scopes = access.flat_map(|access| access.scopes.iter().chain(&access.any_scope)).cloned();
@@ -201,6 +203,7 @@ impl RouteExpressions {
             sources,
             json_bytes_max: if reads_json { Some(json_bytes_max(route)) } else { None },
             reads_plan,
+            reads_method,
         }))
     }
 
@@ -213,6 +216,10 @@ impl RouteExpressions {
     #[inline]
     pub fn reads_plan(&self) -> bool {
         self.reads_plan
+    }
+
+    pub(crate) fn reads_method(&self) -> bool {
+        self.reads_method
     }
 
     /// Whether the route has rules, and nothing else to evaluate.

@@ -72,3 +72,27 @@ async fn response_headers_max_limits_the_response_headers() {
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(&LONG), Arc::new(rule)).await;
     assert!(client.request(GET).await.0.starts_with("http/1.1 502"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_method_in_a_form_is_checked_or_aborts_the_request() {
+    const FORM: &str = "content-type: application/x-www-form-urlencoded\r\n";
+    let script: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_secs(1), OK);
+
+    for (header, body, status) in [
+        (FORM, "a=1&_method=patch", "200"),
+        (FORM, "a=1&_method=delete", "403"),
+        ("", "_method=delete", "400"),
+        ("x-http-method: PATCH\r\n", "_method=patch", "200"),
+        ("content-type: text/plain\r\n", "_method=delete", "200"),
+    ] {
+        let rule = public_route(
+            "match: {path: /v1}, upstream: blue, body_bytes_max: 1KiB, \
+             require: {keep: \"request.method != 'DELETE'\"}",
+        );
+        let mut client = Client::connect_to(script, rule).await;
+        let head = format!("POST /v1 HTTP/1.1\r\nhost: api.test\r\n{header}");
+        let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
+
+        assert_eq!(client.outcome(&request).await, status, "{request}");
+    }
+}

@@ -58,16 +58,7 @@ impl TestRequest {
 
     fn input(&self) -> MatchInput<'_> {
         let Self { method, host, path, query, headers, address, .. } = self;
-        MatchInput {
-            method,
-            host,
-            path,
-            query: query.as_deref(),
-            headers,
-            address: *address,
-            scheme: Scheme::Http,
-            listener: "http",
-        }
+        MatchInput { method, query: query.as_deref(), ..MatchInput::get(host, path, headers, *address) }
     }
 }
 

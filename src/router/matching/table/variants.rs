@@ -15,6 +15,7 @@ use std::borrow::Cow;
 
 use config::action::Action;
 use config::gateway::GatewayConfiguration;
+use config::ids::RouteName;
 use config::path_normalization::{NormalizedPath, decoded};
 use config::quota::KeyPart;
 use config::route::Route;
@@ -130,7 +131,15 @@ impl<T> Table<T> {
                 }
             }
         }
+
+        let by_method = self.entries.iter().filter(|entry| entry.exposure.rivals.have_methods);
+        self.routed_by_method = by_method.map(|entry| entry.name().clone()).collect();
         self
+    }
+
+    /// Whether a method override can take a request from this route, or get it rejected.
+    pub fn routes_by_method(&self, route: &RouteName) -> bool {
+        self.routed_by_method.contains(route)
     }
 
     /// The route that serves a request: `matched`, unless another reading belongs to a protected one.
@@ -151,8 +160,9 @@ impl<T> Table<T> {
                 || spelled.is_some()
                 || matches!(request.path.as_bytes(), [_, .., b'/'])
                 || may_have_capitals(request.path));
-        let may_override =
-            rivals.have_methods && readings::may_override_method(request.headers, request.query);
+        let may_override = rivals.have_methods
+            && (!request.form_methods.is_empty()
+                || readings::may_override_method(request.headers, request.query));
         if !may_be_variant && !may_override {
             return Ok(matched.entry);
         }

@@ -76,9 +76,9 @@ impl<'t, 'r, T> VariantSearch<'t, 'r, T> {
         spelled: Option<&NormalizedPath>,
     ) -> Result<&'t Entry<T>, Ambiguity<'t, T>> {
         let matched = self.matched.entry;
-        let MatchInput { method, headers, query, .. } = *self.request;
+        let MatchInput { method, headers, query, form_methods, .. } = *self.request;
         let overrides = if matched.exposure.rivals.have_methods {
-            readings::method_overrides(method, headers, query)
+            readings::method_overrides(method, headers, query, form_methods)
         } else {
             BTreeSet::new()
         };
