@@ -1,5 +1,7 @@
 //! RoutePolicy: the protections and limits of a route, limited to what `teams` grants to its namespace.
 
+mod audiences;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -180,12 +182,13 @@ impl Policy {
         }
         // Each route gets an `accept` that suits its auth service, so the profile's list must not be linted.
         keys.entry("accept").or_insert_with(|| Value::Array(Vec::new()));
-        let Checked { value: mut document, warnings } = validation::parse_keys(&context, &keys)?;
+        let Checked { value: mut document, mut warnings } = validation::parse_keys(&context, &keys)?;
         let programs = Programs::compile(document.routes[0].expressions());
         for (key, source) in document.routes[0].expressions() {
             programs.get(key, source)?;
         }
 
+        warnings.extend(audiences::check(&document.routes[0], &document.issuers, &programs));
         let suppressions = Suppressions::read(&as_comments(suppressed), &document.routes);
         let lints = Lints::of(&document, &programs, warnings, &suppressions);
         if let Some(finding) = lints.unsafe_settings.into_iter().find(|finding| is_own(finding, spec)) {

@@ -114,6 +114,31 @@ fn a_policy_must_restrict_the_accounts_of_a_public_issuer() {
 }
 
 #[test]
+fn an_mcp_policy_must_require_its_audience_if_the_issuer_has_several_servers() {
+    let rule_on_audience = "require: {own: \"caller.claims.aud == 'https://h/notes'\"}";
+    for (other, access, keys, expected) in [
+        ("https://h/bank", "", "", "500"),
+        ("https://h/notes2", "", "", "500"),
+        ("https://g/notes", "", "", "500"),
+        ("https://h/bank", "claims: {aud: ['https://h/notes']}", "", "shop.r.0"),
+        ("https://h/bank", "", rule_on_audience, "shop.r.0"),
+        ("https://h/notes/", "", "", "shop.r.0"),
+        ("https://h", "", "", "shop.r.0"),
+        ("api", "", "", "shop.r.0"),
+    ] {
+        let mut cluster = TestCluster::new(&format!(
+            "{{routes: [], teams: {{shop: {{issuers: [id]}}}}, \
+             issuers: {{id: {{issuer: 'https://id.test', audiences: ['https://h/notes', '{other}']}}}}}}"
+        ));
+        let spec = format!("access: {{issuers: [id], resource_metadata: true, {access}}}, {keys}");
+        cluster.put(Kind::RoutePolicy, "shop/p", &spec);
+        cluster.route("shop/r", "h", &rule("/notes", &with_policy("p")));
+
+        assert_eq!(outcome(&cluster.translate(), "h/notes"), expected, "{other}: {spec}");
+    }
+}
+
+#[test]
 fn a_route_follows_the_changes_of_the_policy_in_its_own_namespace() {
     let mut cluster = TestCluster::new(BASE);
     cluster.put(Kind::RoutePolicy, "blog/p", "access: public");
