@@ -262,6 +262,18 @@ routes:
     }
 
     #[test]
+    fn an_unsafe_default_rule_is_found_although_the_files_have_no_routes() {
+        for (host, is_safe) in [("request.headers.host", false), ("request.host", true)] {
+            let folder = tempfile::tempdir().expect("a temporary directory");
+            let yaml =
+                format!("routes: []\nroute_defaults: {{require: {{own: \"{host} != 'admin.test'\"}}}}");
+            std::fs::write(folder.path().join("gateway.yaml"), yaml).expect("written");
+
+            assert_eq!(read(folder.path()).is_ok(), is_safe, "{host}");
+        }
+    }
+
+    #[test]
     fn a_new_cluster_gets_no_route_before_its_files() {
         let empty = GatewayConfiguration::default();
         for files in [Files::Unread, Files::Invalid, files("a", false)] {

@@ -73,7 +73,13 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
     let mut warnings = Vec::new();
     for (key, source) in document.route_defaults.iter().flat_map(|defaults| defaults.expressions()) {
         let Ok(program) = programs.get(key, source) else { continue };
-        warnings.extend(unknown_plan(document, &program, &format!("route_defaults.{key}")));
+        let path = format!("route_defaults.{key}");
+        warnings.extend(unknown_plan(document, &program, &path));
+
+        // The routes of the Kubernetes controller inherit it even if no route of the file does.
+        if !document.routes.iter().flat_map(Route::expressions).any(|own| own == (key, source)) {
+            warnings.extend(spellings::check(document, None, key, &program, &path));
+        }
     }
 
     for (index, route) in document.routes.iter().enumerate() {
@@ -104,7 +110,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             warnings.extend(service_claim_as_list(document, route, &program, &path));
             warnings.extend(hidden_credential(route, &program, &path));
             warnings.extend(guards::check(document, route, key, &program, &path));
-            warnings.extend(spellings::check(document, route, key, &program, &path));
+            warnings.extend(spellings::check(document, Some(route), key, &program, &path));
             if program.reads().json && matches!(key, ExpressionKey::Rule(_)) && !route.upgrades.is_empty() {
                 let sentence = "This rule reads the body, but cannot see the messages of a WebSocket.";
                 warnings.push(Diagnostic::warning_at(path, sentence, "give the route `upgrades: []`"));

@@ -12,26 +12,32 @@ use message::header_names::lookalike_of;
 
 use crate::policy::trusted_headers::identity_headers;
 
+/// Without a `route`, the expression is checked for a public route that has only `route_defaults`.
 pub(super) fn check(
     document: &GatewayConfiguration,
-    route: &Route,
+    route: Option<&Route>,
     key: ExpressionKey<'_>,
     program: &Expression,
     path: &str,
 ) -> Vec<Diagnostic> {
+    let (charges, accepts_other_case) = match (route, &document.route_defaults) {
+        (Some(route), _) => (&route.charges, route.accepts(Accept::OtherCase)),
+        (None, Some(defaults)) => (&defaults.charges, defaults.accept.contains(&Accept::OtherCase)),
+        (None, None) => return Vec::new(),
+    };
     let wanted = match key {
         ExpressionKey::Rule(_) => Some(true),
         ExpressionKey::When(_) => Some(false),
         ExpressionKey::Value(name) => {
             // A value in a template decides nothing here.
-            if !route.charges.iter().flat_map(|charge| document.values_of(charge)).any(|used| used == name) {
+            if !charges.iter().flat_map(|charge| document.values_of(charge)).any(|used| used == name) {
                 return Vec::new();
             }
             None
         }
     };
 
-    let lint = SpellingCheck { document, route, program, wanted, path };
+    let lint = SpellingCheck { document, route, accepts_other_case, program, wanted, path };
     let found = [lint.host(), lint.lookalike_header(), lint.repeated_cookie(), lint.path_search()];
     found.into_iter().flatten().collect()
 }
@@ -39,7 +45,8 @@ pub(super) fn check(
 /// A rule, or an expression that decides what a request pays.
 struct SpellingCheck<'a> {
     document: &'a GatewayConfiguration,
-    route: &'a Route,
+    route: Option<&'a Route>,
+    accepts_other_case: bool,
     program: &'a Expression,
     /// The result that is better for the client. `None` for a value.
     wanted: Option<bool>,
@@ -82,9 +89,11 @@ impl SpellingCheck<'_> {
     /// A client can also send both spellings: its own tenant for the rule, and another for the upstream.
     fn is_avoided(&self, header: &String) -> bool {
         // The gateway drops the look-alikes of a header that it sets.
-        let from_service = self.route.access.headers_from_service(&self.document.issuers);
-        if identity_headers(self.route).chain(from_service).any(|name| name == header) {
-            return false;
+        if let Some(route) = self.route {
+            let from_service = route.access.headers_from_service(&self.document.issuers);
+            if identity_headers(route).chain(from_service).any(|name| name == header) {
+                return false;
+            }
         }
 
         self.program.favors_mismatch_of_header(header, self.wanted)
@@ -102,8 +111,7 @@ impl SpellingCheck<'_> {
     }
 
     fn path_search(&self) -> Option<Diagnostic> {
-        let is_avoided =
-            !self.route.accepts(Accept::OtherCase) && self.program.favors_failed_path_search(self.wanted?);
+        let is_avoided = !self.accepts_other_case && self.program.favors_failed_path_search(self.wanted?);
         is_avoided.then(|| {
             Diagnostic::unsafe_at(
                 self.path,
