@@ -192,7 +192,7 @@ impl Policy {
         let suppressions = Suppressions::read(&as_comments(suppressed), &document.routes);
         let lints = Lints::of(&document, &programs, warnings, &suppressions);
         if let Some(finding) = lints.unsafe_settings.into_iter().find(|finding| is_own(finding, spec)) {
-            return Err(PolicyError::Unsafe(InvalidRoute::new(finding)));
+            return Err(PolicyError::Unsafe(InvalidRoute::of_policy(finding)));
         }
 
         let Route { access, charges: own, ip_restriction, forward_auth, require, values, .. } =

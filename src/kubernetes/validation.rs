@@ -41,7 +41,14 @@ impl InvalidRoute {
         }
     }
 
-    pub(crate) fn new(mut diagnostic: Diagnostic) -> Self {
+    /// Names the policy instead of the route in which its keys were validated.
+    pub(crate) fn of_policy(diagnostic: Diagnostic) -> Self {
+        let Self(message) = Self::new(diagnostic);
+        let message = message.replace(&format!("route {PLACEHOLDER}"), "this policy");
+        Self(message.replace(&format!("Route {PLACEHOLDER}"), "This policy"))
+    }
+
+    fn new(mut diagnostic: Diagnostic) -> Self {
         diagnostic.path = diagnostic
             .path
             .trim_start_matches("tcp_")
