@@ -96,11 +96,14 @@ impl<'a> Analysis<'a> {
     }
 
     fn run(self) -> Vec<Diagnostic> {
-        for subject in &self.subjects {
-            if self.is_exhausted() || self.report.is_full() {
-                break;
-            }
-            self.check(subject);
+        // The first finding of each severity is kept. A comparison can report either of two routes, so the
+        // checks of single routes, which explain more, must all have run before.
+        let continues = |_: &&Subject<'a>| !self.is_exhausted() && !self.report.is_full();
+        for subject in self.subjects.iter().take_while(continues) {
+            self.check_alone(subject);
+        }
+        for subject in self.subjects.iter().take_while(continues) {
+            self.compare_with_rivals(subject);
         }
 
         let mut findings = Vec::from_iter(self.is_exhausted().then(|| self.incomplete()));
@@ -108,15 +111,16 @@ impl<'a> Analysis<'a> {
         findings
     }
 
-    /// The first finding of each severity is kept, so the checks that explain the most come first.
-    fn check(&self, subject: &Subject<'a>) {
+    fn check_alone(&self, subject: &Subject<'a>) {
         self.check_virtual_hosts(subject);
         self.check_foreign_syntax(subject);
         self.check_never_wins(subject);
         self.check_paths_below(subject);
         self.check_detours(subject);
         self.check_loop(subject);
+    }
 
+    fn compare_with_rivals(&self, subject: &Subject<'a>) {
         let rivals = self.rivals(subject, |other| {
             self.spend(protection::comparison_steps(subject.route, other.route));
             protection::missing(subject, other).or(protection::missing(other, subject)).is_some()

@@ -21,7 +21,7 @@ routes:
     upstream: echo
     access: &published {issuers: [dev, main], scopes: [tools], resource_metadata: true}
     cors: {origins: ["https://app.test"]}
-  - {name: own, match: {path: /mcp/own}, upstream: echo, access: public}
+  - {name: own, match: {path: /mcp/own}, priority: 1, upstream: echo, access: public}
   - {name: office, match: {path: /office, sources: [192.0.2.0/24]}, upstream: echo, access: *published}
   - {name: not-office, match: {path: /office}, upstream: echo, access: public}
   - {name: listed, match: {path: /listed}, upstream: echo, access: *published, ip_restriction: {allow: [192.0.2.0/24]}}

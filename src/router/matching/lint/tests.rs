@@ -477,15 +477,16 @@ fn a_route_of_the_quota_service_can_be_bypassed_too() {
 
 #[test]
 fn one_suppression_accepts_one_hole_and_the_warning_of_the_parser() {
-    for protected in ["{regex: '/v[0-9]+/admin/.*'}; KEY", "'/users/:id'; KEY", "/admin, hosts: _; KEY"] {
-        let checked = config::gateway::parse(&source(&[protected, "/"])).expect("it is valid");
+    let holes = ["{regex: '/v[0-9]+/admin/.*'}; KEY", "'/users/:id'; KEY", "/admin, hosts: _; KEY"];
+    for lines in holes.into_iter().flat_map(|protected| [[protected, "/"], ["/", protected]]) {
+        let checked = config::gateway::parse(&source(&lines)).expect("it is valid");
         let labeled = Suppressions::read("", &checked.value.routes).apply(lint(&checked.value));
         let (_, id) = labeled[0].found.split_once("[ID ").expect("an ID");
         let suppressions = Suppressions::read(&format!("# suppress-warning: {id}"), &checked.value.routes);
 
-        assert_eq!(findings(&checked.value, &|it| suppressions.contains(it)), [], "{protected}");
+        assert_eq!(findings(&checked.value, &|it| suppressions.contains(it)), [], "{lines:?}");
         let mut of_route = checked.warnings.iter().filter(|it| it.path.starts_with("routes"));
-        assert!(of_route.all(|it| suppressions.contains(it)), "{protected}");
+        assert!(of_route.all(|it| suppressions.contains(it)), "{lines:?}");
     }
 }
 
