@@ -26,7 +26,7 @@ impl Lints {
         suppressions: &Suppressions,
     ) -> Self {
         let is_suppressed = |finding: &Diagnostic| suppressions.contains(finding);
-        let conflicts = matching::lint::findings(configuration, &is_suppressed);
+        let conflicts = matching::lint::findings(configuration, programs, &is_suppressed);
         let of_expressions = expressions::lint::warnings(configuration, programs);
         let of_tokens = auth_lint::findings(configuration, programs);
 

@@ -16,6 +16,7 @@ mod protection;
 mod redirects;
 mod report;
 mod reverse_rewrite;
+mod rule_detours;
 mod subject;
 mod upstream_paths;
 
@@ -31,6 +32,7 @@ use self::report::Report;
 use self::subject::Subject;
 use crate::matching::table::Table;
 use crate::matching::table::variants::service_numbers;
+use crate::policy::expressions::Programs;
 
 /// Bounds the analysis, which is quadratic in the routes that overlap. A step is about one comparison of two
 /// routes.
@@ -44,9 +46,10 @@ const BEHIND_QUOTA_SERVICE: usize = usize::MAX;
 /// continues past a suppressed finding, which therefore does not hide the route's next one.
 pub fn findings(
     configuration: &GatewayConfiguration,
+    programs: &Programs,
     is_suppressed: &dyn Fn(&Diagnostic) -> bool,
 ) -> Vec<Diagnostic> {
-    Analysis::new(configuration, is_suppressed, STEPS_MAX).run()
+    Analysis::new(configuration, programs, is_suppressed, STEPS_MAX).run()
 }
 
 struct Analysis<'a> {
@@ -56,6 +59,7 @@ struct Analysis<'a> {
     /// The same routes in one tree, whatever their listeners. It only finds routes that overlap.
     by_path: Table<usize>,
     rewriters: detours::Rewriters,
+    programs: &'a Programs,
     /// The highest priority of a route with an upstream.
     top_priority: i16,
     steps_left: Cell<usize>,
@@ -65,6 +69,7 @@ struct Analysis<'a> {
 impl<'a> Analysis<'a> {
     fn new(
         configuration: &'a GatewayConfiguration,
+        programs: &'a Programs,
         is_suppressed: &'a dyn Fn(&Diagnostic) -> bool,
         steps: usize,
     ) -> Self {
@@ -86,6 +91,7 @@ impl<'a> Analysis<'a> {
 
         Self {
             rewriters: detours::rewriters(&subjects),
+            programs,
             subjects,
             table,
             by_path: Table::new(routes.iter().zip(0..)),
@@ -117,6 +123,7 @@ impl<'a> Analysis<'a> {
         self.check_never_wins(subject);
         self.check_paths_below(subject);
         self.check_detours(subject);
+        self.check_rule_detours(subject);
         self.check_loop(subject);
     }
 
@@ -124,7 +131,7 @@ impl<'a> Analysis<'a> {
         let rivals = self.rivals(subject, |other| {
             self.spend(protection::comparison_steps(subject.route, other.route));
             protection::missing(subject, other).or(protection::missing(other, subject)).is_some()
-                || subject.redirects_to_https() != other.redirects_to_https()
+                || subject.route.redirects_to_https() != other.route.redirects_to_https()
                 || fall_through::is_less_restricted(other, subject)
         });
         self.check_fall_through(subject, &rivals);
@@ -146,7 +153,7 @@ impl<'a> Analysis<'a> {
         let first = self.subjects.iter().find(|subject| !subject.services.is_empty());
         let differs = |subject: &Subject<'_>, first: &Subject<'_>| {
             protection::missing(subject, first).or(protection::missing(first, subject)).is_some()
-                || subject.redirects_to_https()
+                || subject.route.redirects_to_https()
                 || fall_through::is_less_restricted(first, subject)
                 || fall_through::is_less_restricted(subject, first)
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Accept, Charge, Match, Route};
 use crate::access::{Access, CredentialAccess, ForwardAuth, HtpasswdEntry};
-use crate::action::{Action, Mirror, Rewrite};
+use crate::action::{Action, Mirror, Rewrite, Scheme};
 use crate::contract::RouteContract;
 use crate::cost::{OnDisconnect, StatusPattern};
 use crate::expressions::{NamedExpressions, Rules};
@@ -159,6 +159,13 @@ impl Route {
     #[inline]
     pub fn is_blocking(&self) -> bool {
         matches!(&self.action, Action::Respond(respond) if respond.status >= 400)
+    }
+
+    /// Whether the route matches only plain HTTP, and redirects to HTTPS.
+    pub fn redirects_to_https(&self) -> bool {
+        let has_only_http = matches!(self.matches.listeners.as_slice(), [only] if only.as_str() == "http");
+        matches!(&self.action, Action::Redirect(redirect) if redirect.scheme == Some(Scheme::Https))
+            && self.matches.scheme.map_or(has_only_http, |scheme| scheme == Scheme::Http)
     }
 }
 

@@ -36,6 +36,17 @@ fn literal_prefix(path: &Path) -> String {
     }
 }
 
+/// The paths that `open` may rewrite to `target`.
+pub(super) fn requests_for(open: &Subject<'_>, target: &str) -> Vec<String> {
+    let new = new_prefix(open.route).unwrap_or_default();
+    let Some(rest) = target.strip_prefix(new.trim_end_matches('/')) else { return Vec::new() };
+
+    let old_prefix = literal_prefix(&open.route.matches.path);
+    let mut paths = vec![format!("{}{rest}", old_prefix.trim_end_matches('/'))];
+    paths.extend(reverse_rewrite::request_paths(open, template(open.route), target));
+    paths
+}
+
 /// Whether `open`, whose rewritten paths begin with `prefix`, deliberately leads to the paths of `protected`,
 /// whose first upstream path is `target`.
 fn is_deliberate(open: &Subject<'_>, protected: &Subject<'_>, prefix: &str, target: &str) -> bool {
@@ -120,27 +131,39 @@ impl Analysis<'_> {
         let target = forwarded_path(forwarding.route, first);
         let target = target.trim_end_matches('/');
 
-        let prefixes = target.match_indices('/').map(|(at, _)| &target[..at]).chain([target]);
-        for prefix in prefixes {
-            let lists =
-                forwarding.services.iter().filter_map(|it| self.rewriters.get(&(*it, prefix.to_owned())));
-            for open in lists.flatten().map(|index| &self.subjects[*index]) {
-                if self.is_exhausted() || !self.report.wants(protected, Severity::Unsafe) {
-                    return;
-                }
-                self.spend(1 + protection::comparison_steps(protected.route, open.route));
+        for (prefix, open) in self.rewriters_to(forwarding, target) {
+            if self.is_exhausted() || !self.report.wants(protected, Severity::Unsafe) {
+                return;
+            }
+            self.spend(1 + protection::comparison_steps(protected.route, open.route));
 
-                // A blocked path may be served to callers who pass further checks.
-                let is_stricter =
-                    protected.route.is_blocking() && protection::missing(open, forwarding).is_some();
-                if !is_stricter
-                    && protection::may_expose(protected, open)
-                    && protection::may_expose(forwarding, open)
-                {
-                    self.check_rewrite_to(protected, forwarding.route, open, prefix, target);
-                }
+            // A blocked path may be served to callers who pass further checks.
+            let is_stricter =
+                protected.route.is_blocking() && protection::missing(open, forwarding).is_some();
+            if !is_stricter
+                && protection::may_expose(protected, open)
+                && protection::may_expose(forwarding, open)
+            {
+                self.check_rewrite_to(protected, forwarding.route, open, prefix, target);
             }
         }
+    }
+
+    /// The routes that may rewrite a path to `target` on a service of `forwarding`, each with its new prefix.
+    pub(super) fn rewriters_to<'s>(
+        &'s self,
+        forwarding: &'s Subject<'_>,
+        target: &'s str,
+    ) -> impl Iterator<Item = (&'s str, &'s Subject<'s>)> {
+        let services = &forwarding.services;
+        let subjects: &'s [Subject<'s>] = &self.subjects;
+        let rewriters = &self.rewriters;
+
+        let prefixes = target.match_indices('/').map(move |(at, _)| &target[..at]).chain([target]);
+        prefixes.flat_map(move |prefix| {
+            let lists = services.iter().filter_map(move |it| rewriters.get(&(*it, prefix.to_owned())));
+            lists.flatten().map(move |index| (prefix, &subjects[*index]))
+        })
     }
 
     /// Reports that `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`, as
@@ -161,14 +184,9 @@ impl Analysis<'_> {
 
         // A request on another listener cannot meet the conditions of the protected route.
         let conditions = if of_conditions.is_some() { open } else { protected };
-        let template = template(open.route);
-        let old_prefix = literal_prefix(&open.route.matches.path);
-
-        for guarded in self.guarded_paths(protected, template) {
+        for guarded in self.guarded_paths(protected, template(open.route)) {
             let target = forwarded_path(forwarding, &guarded);
-            let Some(rest) = target.strip_prefix(new_prefix) else { continue };
-            let mut paths = vec![format!("{}{rest}", old_prefix.trim_end_matches('/'))];
-            paths.extend(reverse_rewrite::request_paths(open, template, &target));
+            let mut paths = requests_for(open, &target);
             if fixed_path(open.route).is_some() {
                 paths.extend(open.paths.first().cloned());
             }
@@ -219,7 +237,7 @@ impl Analysis<'_> {
         }
     }
 
-    fn report_detour(
+    pub(super) fn report_detour(
         &self,
         protected: &Subject<'_>,
         open: &Subject<'_>,
@@ -233,7 +251,7 @@ impl Analysis<'_> {
         );
 
         let path = &example.path;
-        let help = if serves_all_of(open.route, protected.route) {
+        let help = if missing != Missing::RULES_BEFORE_REWRITE && serves_all_of(open.route, protected.route) {
             format!(
                 "protect route {open} too, or confine it to its own paths, as in \
                  `rewrite: {{prefix: /public}}`"
@@ -265,7 +283,7 @@ impl Analysis<'_> {
     }
 
     /// A wanted request for `path` that meets the conditions of both routes, and that `subject` gets.
-    fn request_to<'e>(
+    pub(super) fn request_to<'e>(
         &self,
         subject: &'e Subject<'_>,
         other: &'e Subject<'_>,

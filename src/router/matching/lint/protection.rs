@@ -13,7 +13,7 @@ use crate::policy::ip_restriction::admits_excluded;
 
 /// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so
 /// that a suppressed finding returns when the route loses another.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Missing {
     reachability: Option<&'static str>,
     forward_auth: Option<&'static str>,
@@ -22,6 +22,13 @@ pub(super) struct Missing {
 }
 
 impl Missing {
+    pub const RULES_BEFORE_REWRITE: Self = Self {
+        reachability: None,
+        forward_auth: None,
+        access: [None; 3],
+        rules: Some("evaluates its `require` rules before it rewrites the path"),
+    };
+
     fn reachable(predicate: &'static str) -> Self {
         Self { reachability: Some(predicate), ..Self::default() }
     }

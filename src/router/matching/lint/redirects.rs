@@ -61,7 +61,7 @@ impl Analysis<'_> {
 
     /// Reports that `open` forwards plain HTTP requests that `redirect` would send to HTTPS.
     pub(super) fn check_https_redirect(&self, redirect: &Subject<'_>, open: &Subject<'_>) {
-        if !redirect.redirects_to_https()
+        if !redirect.route.redirects_to_https()
             || open.route.upstreams().next().is_none()
             || is_meant_for_plain_http(open, redirect)
             || !self.report.wants(redirect, Severity::Unsafe)

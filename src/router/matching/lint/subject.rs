@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use config::action::{Action, Scheme};
 use config::diagnostic::{Diagnostic, Severity};
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
@@ -58,14 +57,6 @@ impl<'a> Subject<'a> {
 
     pub fn shares_a_service(&self, other: &Subject<'_>) -> bool {
         self.services.iter().any(|service| other.services.contains(service))
-    }
-
-    /// Whether it matches only plain HTTP, and redirects to HTTPS.
-    pub fn redirects_to_https(&self) -> bool {
-        let Route { matches, action, .. } = self.route;
-        let has_only_http = matches!(matches.listeners.as_slice(), [only] if only.as_str() == "http");
-        matches!(action, Action::Redirect(redirect) if redirect.scheme == Some(Scheme::Https))
-            && matches.scheme.map_or(has_only_http, |scheme| scheme == Scheme::Http)
     }
 
     pub fn warning(&self, sentence: String, help: impl Into<String>) -> Diagnostic {

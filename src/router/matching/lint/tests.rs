@@ -27,7 +27,7 @@ fn routes(lines: &[&str]) -> GatewayConfiguration {
 }
 
 fn lint(configuration: &GatewayConfiguration) -> Vec<Diagnostic> {
-    findings(configuration, &|_| false)
+    findings(configuration, &Programs::compile(configuration.expressions()), &|_| false)
 }
 
 /// Asserts that there is one finding, about the first route, and returns it.
@@ -484,7 +484,11 @@ fn one_suppression_accepts_one_hole_and_the_warning_of_the_parser() {
         let (_, id) = labeled[0].found.split_once("[ID ").expect("an ID");
         let suppressions = Suppressions::read(&format!("# suppress-warning: {id}"), &checked.value.routes);
 
-        assert_eq!(findings(&checked.value, &|it| suppressions.contains(it)), [], "{lines:?}");
+        assert_eq!(
+            findings(&checked.value, &no_programs(), &|it| suppressions.contains(it)),
+            [],
+            "{lines:?}"
+        );
         let mut of_route = checked.warnings.iter().filter(|it| it.path.starts_with("routes"));
         assert!(of_route.all(|it| suppressions.contains(it)), "{lines:?}");
     }
@@ -519,7 +523,7 @@ fn ten_thousand_routes_take_a_few_steps_each() {
     configuration.routes = (0..10_000).map(route).collect();
     // when the last host gets a dead route, then it is found within 50 steps per route
     configuration.routes[9_999].priority = -1;
-    let found = Analysis::new(&configuration, &|_| false, 50 * 10_000).run();
+    let found = Analysis::new(&configuration, &no_programs(), &|_| false, 50 * 10_000).run();
     assert_eq!(found.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["routes[9999].match"]);
 }
 
@@ -530,11 +534,37 @@ fn an_incomplete_analysis_is_unsafe_if_the_routes_differ_in_their_protections() 
         ("/b; KEY", Severity::Unsafe),
         ("/b, sources: 10.0.0.0/8", Severity::Unsafe),
     ] {
-        let found = Analysis::new(&routes(&["/a", second]), &|_| false, 1).run();
+        let found = Analysis::new(&routes(&["/a", second]), &no_programs(), &|_| false, 1).run();
         let labeled = Suppressions::default().apply(found);
         let [only] = labeled.as_slice() else { panic!("{labeled:?}") };
         assert!(only.found.contains("only some were checked"), "{only}");
         assert_eq!(only.severity, severity, "{second}");
         assert_eq!(only.found.contains("[ID "), severity == Severity::Unsafe, "{only}");
+    }
+}
+
+fn no_programs() -> Programs {
+    Programs::compile(std::iter::empty())
+}
+
+#[test]
+fn a_rule_on_the_path_does_not_cover_the_path_after_a_rewrite() {
+    let both = |rule: &str| {
+        let rule = format!("require: {{r: \"{rule}\"}}");
+        [format!("/; {rule}"), format!("/v1; strip_prefix: true, {rule}")]
+    };
+
+    for rule in
+        ["!request.path.startsWith('/admin')", "!request.path.matches('^/admin') || caller.plan == 'a'"]
+    {
+        let [root, stripped] = both(rule);
+        let help = assert_unsafe(&[&root, &stripped], &["before it rewrites the path", "/v1/admin"]);
+        assert!(help.contains("covers /v1/admin"), "{help}");
+        assert_clean(&[&root, &stripped, "/v1/admin; BLOCK"]);
+    }
+
+    for rule in ["!request.path.contains('/admin')", "!(request.path in ['/admin', '/v1/admin'])"] {
+        let [root, stripped] = both(rule);
+        assert_clean(&[&root, &stripped]);
     }
 }

@@ -109,7 +109,7 @@ impl<T> Table<T> {
                 have_trailing_slash: path != "/" && path.ends_with('/'),
                 have_methods: !route.matches.methods.is_empty(),
             };
-            if route.is_blocking() {
+            if guards::blocks_its_path(route) {
                 blocking.add(own);
             }
 

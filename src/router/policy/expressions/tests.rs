@@ -324,6 +324,7 @@ fn an_expression_that_misses_its_purpose_is_a_warning() {
 fn a_detour_around_a_rule_is_reported() {
     let text = source(&["match: {path: /admin}", "require: {a: has(request.query.a)}"])
         + "- {name: v1, match: {path: /v1}, upstream: u, access: public, strip_prefix: true}";
-    let warnings = crate::matching::lint::findings(&parse(&text), &|_| false);
+    let warnings =
+        crate::matching::lint::findings(&parse(&text), &Programs::compile(std::iter::empty()), &|_| false);
     assert!(warnings.iter().any(|it| it.found.contains("the same `require` rules")), "{warnings:?}");
 }

@@ -207,7 +207,11 @@ fn lints_follow_the_order() {
         ([root, "listeners: one, path: /"], Some("on the listener `one`")),
     ] {
         let configuration = configuration(&routes);
-        let found = lint::findings(&configuration, &|_| false);
+        let found = lint::findings(
+            &configuration,
+            &crate::policy::expressions::Programs::compile(std::iter::empty()),
+            &|_| false,
+        );
         assert_eq!(found.len(), usize::from(expected.is_some()), "{routes:?}: {found:?}");
         assert!(found.iter().zip(expected).all(|(it, part)| it.found.contains(part)), "{found:?}");
     }

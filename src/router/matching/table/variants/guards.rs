@@ -33,7 +33,8 @@ pub(super) struct Guards<'a> {
 impl<'a> Guards<'a> {
     pub(super) fn of(route: &'a Route) -> Self {
         let Protections {
-            is_blocking,
+            // `blocks_its_path` covers it.
+            is_blocking: _,
             access,
             ip_restriction,
             forward_auth,
@@ -58,7 +59,7 @@ impl<'a> Guards<'a> {
         } = route.protections();
 
         Self {
-            is_blocking,
+            is_blocking: blocks_its_path(route),
             access: access.credentials(),
             ip_restriction,
             forward_auth,
@@ -120,6 +121,12 @@ impl<'a> Guards<'a> {
     fn lack_body_limit(&self, limit: u64, request: &MatchInput<'_>) -> bool {
         limit < self.body_limit.unwrap_or(u64::MAX) && may_exceed(request, limit)
     }
+}
+
+/// Whether the route keeps the requests for its path from every upstream. A redirect of `/admin` to HTTPS does,
+/// and often stands in front of a protected route. One for `/` already matches every variant.
+pub(super) fn blocks_its_path(route: &Route) -> bool {
+    route.is_blocking() || (route.redirects_to_https() && route.matches.path.text() != "/")
 }
 
 /// Equal charges have other keys or costs if their routes compute a value differently.

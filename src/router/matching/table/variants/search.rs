@@ -323,7 +323,7 @@ impl<'t, 'r, T> VariantSearch<'t, 'r, T> {
         let is_rival = |entry: &Entry<T>| {
             let own = &matched.entry.exposure.services;
             entry.exposure.services.iter().any(|it| own.binary_search(it).is_ok())
-                || route_of(&entry.value).is_blocking()
+                || super::guards::blocks_its_path(route_of(&entry.value))
         };
 
         let mut found: Option<Candidate<'t, T>> = None;

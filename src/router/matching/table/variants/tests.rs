@@ -280,3 +280,9 @@ fn routes_that_approve_for_the_quota_service_share_their_upstream() {
     ];
     assert_paths(&routes, "/Admin /admin/login;x /orders?_method=DELETE", "/About /admin/login /orders");
 }
+
+#[test]
+fn a_redirect_to_https_guards_the_variants_of_its_path() {
+    let redirect = "/admin, scheme: http; redirect: {status: 308, scheme: https}";
+    assert_paths(&[redirect, "/admin, scheme: https; KEY", "/"], "/Admin /ADMIN/users", "/About /admin");
+}
