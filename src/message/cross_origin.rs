@@ -3,18 +3,27 @@
 //! `SameSite=Lax` keeps a cookie from other sites, but not from other hosts of the same site. Browsers name
 //! the page's origin in every unsafe request and every upgrade, so a request that names none is not a page's.
 
+use http::Method;
 use http::header::{self, HeaderMap};
 
+use crate::readings;
 use crate::received::Received;
 
 /// Whether a page of another origin has sent this request, and it has an unsafe method or is an upgrade.
 pub fn is_unsafe_from_other_origin(received: &Received) -> bool {
     let headers = received.headers();
     let is_upgrade = received.protocol().is_some() || headers.contains_key(header::UPGRADE);
-    if received.method().is_safe() && !is_upgrade {
+    if received.method().is_safe() && !is_upgrade && !has_unsafe_override(received) {
         return false;
     }
     is_from_other_origin(headers, || received.visit().origin)
+}
+
+/// A link or an image can have `?_method=DELETE`.
+fn has_unsafe_override(received: &Received) -> bool {
+    let is_safe = |name: &String| Method::from_bytes(name.as_bytes()).is_ok_and(|method| method.is_safe());
+    readings::may_override_method(received.headers(), received.query())
+        && !received.method_overrides().iter().all(is_safe)
 }
 
 /// Prefers `Sec-Fetch-Site`, which also identifies an own form whose `Origin` is `null`. Browsers send it

@@ -203,6 +203,7 @@ fn a_page_of_another_origin_acts_with_the_session_only_if_cors_allows_it() {
     for response in [
         send("POST", "/web", "https://blog.test", &[]),
         send("GET", "/web", "https://blog.test", &upgrade),
+        send("GET", "/web?_method=DELETE", "https://blog.test", &[]),
         send("DELETE", "/api", "https://blog.test", &[]),
         send("POST", "/feed", "https://app.test", &[]),
     ] {
