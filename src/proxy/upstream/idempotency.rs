@@ -116,7 +116,7 @@ impl IdempotentRequest {
 
     /// Claims the keys, sends the request, and records its response. `attempt` is a random ID for the claim.
     async fn execute(
-        self,
+        mut self,
         pool: &Pool,
         store: IdempotencyStore,
         attempt: [u8; 16],
@@ -125,6 +125,7 @@ impl IdempotentRequest {
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
         let payload = payload_digest(&outgoing.request, &body);
+        self.keys.add_query(outgoing.request.uri().query());
         let profile = outgoing.traffic.profile();
         let timeout = outgoing.rule.route.timeout.unwrap_or(profile.response_timeout(&outgoing.upstream));
         let mut records = Records {

@@ -51,6 +51,15 @@ impl RecordKeys {
             legacy: LegacyKey::of(admitted, client_key),
         }
     }
+
+    /// Adds the credentials in the query that the upstream receives, such as `access_token`. A retry with a
+    /// renewed one would otherwise count as a different request.
+    pub fn add_query(&mut self, query: Option<&str>) {
+        let mut parts = vec![&self.credentials[..]];
+        let parameters = query.unwrap_or_default().split('&');
+        parts.extend(parameters.filter(|it| credentials::is_credential_parameter(it)).map(str::as_bytes));
+        self.credentials = hash(&parts);
+    }
 }
 
 /// The content of a quoted string (RFC 9651 section 3.3.3), which the IETF draft prescribes. Any other value

@@ -164,8 +164,8 @@ impl ForwardAuth {
     /// Like [`Self::is_credential_header`], but also for names that merely suggest a credential, such as
     /// `x-session-id`.
     pub fn may_be_credential_header(name: &str) -> bool {
-        const PARTS: [&str; 7] =
-            ["assertion", "credential", "jwt", "passwd", "password", "secret", "session"];
+        const PARTS: [&str; 8] =
+            ["assertion", "authentication", "credential", "jwt", "passwd", "password", "secret", "session"];
         const SUFFIXES: [&str; 4] = ["-auth", "-key", "signature", "sec-websocket-protocol"];
 
         let plain = name.replace('_', "-");

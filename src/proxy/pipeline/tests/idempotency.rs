@@ -107,3 +107,18 @@ async fn a_quoted_key_is_the_same_as_a_bare_one() {
         assert_eq!(client.outcome(&bare).await, "200 replayed", "protocol {protocol}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_with_another_credential_in_its_query_or_authentication_is_no_different_request() {
+    let mut client = client_of(&Store::at_protocol(12), |_, _| UpstreamAction::Respond(OK)).await;
+    let with_query = |query: &str| payment("api.test", "").replace("/v1", &format!("/v1?{query}"));
+
+    assert_eq!(client.outcome(&with_query("access_token=a&eur=7")).await, "200");
+    assert_eq!(client.outcome(&with_query("access_token=a&eur=7")).await, "200 replayed");
+    assert_eq!(client.outcome(&with_query("access_token=b&eur=7")).await, "409");
+    assert_eq!(client.outcome(&with_query("access_token=a&eur=8")).await, "422");
+
+    let other_caller = with_query("access_token=a&eur=7").replace("host:", "authentication: bob\r\nhost:");
+    assert_eq!(client.outcome(&other_caller).await, "409");
+    assert_eq!(client.seen().len(), 1);
+}

@@ -119,6 +119,12 @@ fn unverified_headers(admitted: &Admitted, is_selected: impl Fn(&str) -> bool) -
     selected
 }
 
+/// - `parameter`: `NAME=VALUE`.
+pub(super) fn is_credential_parameter(parameter: &str) -> bool {
+    let name = parameter.split('=').next().unwrap_or_default();
+    ForwardAuth::may_be_credential_header(&name.to_ascii_lowercase())
+}
+
 /// `Cookie` does not count, because analytics and load balancers change it too.
 fn identifies_caller(name: &str) -> bool {
     ForwardAuth::is_credential_header(name)
