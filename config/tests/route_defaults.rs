@@ -136,7 +136,8 @@ fn default_request_headers_that_reach_a_provider_are_unsafe() {
     let base = "upstreams: {a: {endpoints: 'http://a'}, \
         paid: {endpoints: 'https://b', credential: {file: key}}}\n\
         models: {m: {max_input_tokens: 1000, max_output_tokens: 100}}\n\
-        route_defaults: {headers: {request: {set: {x-a: a}, add: {x-b: b}, remove: x-c}}}";
+        route_defaults: {headers: {request: {set: {x-a: a, x-id: {template: '{request_id}'}}, add: {x-b: b}, \
+        remove: x-c}}}";
     for (keys, expected) in [
         ("upstream: a", None),
         ("upstream: a, meter: {api: openai-chat}", Some("x-a, x-b.")),

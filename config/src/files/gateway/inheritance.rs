@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::diagnostic::Diagnostic;
 use crate::findings::{Findings, ValuePath};
-use crate::headers::Edits;
+use crate::headers::{EditValue, Edits};
 use crate::profile::Profile;
 use crate::route::charges::to_entries;
 use crate::route::{Charge, Route};
 use crate::route_defaults::{DefaultKey, RouteDefaults};
 use crate::section::{Partial, Section, names};
+use crate::template::Part;
 use crate::units::show_duration;
 use crate::upstream::Upstream;
 
@@ -98,8 +99,9 @@ fn check_provider_headers(
 
     let no_edits = Edits::default();
     let own = route.headers.as_ref().map_or(&no_edits, |headers| &headers.request);
-    let added = defaults.add.keys().filter(|name| !own.add.contains_key(*name));
-    let mut inherited: BTreeSet<&String> = defaults.set.keys().chain(added).collect();
+    let added = defaults.add.iter().filter(|(name, _)| !own.add.contains_key(*name));
+    let revealing = defaults.set.iter().chain(added).filter(|(_, value)| !is_only_request_id(value));
+    let mut inherited: BTreeSet<&String> = revealing.map(|(name, _)| name).collect();
     inherited.retain(|&name| !own.remove.contains(name) && !own.set.contains_key(name));
     if inherited.is_empty() {
         return;
@@ -112,6 +114,13 @@ fn check_provider_headers(
          set them on the route itself"
     );
     findings.unsafe_setting(&path.key("headers"), sentence, &help);
+}
+
+/// Every upstream gets the request ID anyway.
+fn is_only_request_id(value: &EditValue) -> bool {
+    value.template().is_some_and(|template| {
+        template.is_request_id() && !template.parts().iter().any(|part| matches!(part, Part::Literal(_)))
+    })
 }
 
 /// The probable third party among the route's upstreams, as a diagnostic names it.
