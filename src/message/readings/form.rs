@@ -4,10 +4,16 @@
 //! whatever any of them could take for that field. It needs constant memory, and the pieces of a body may end
 //! anywhere.
 
-use http::HeaderMap;
-use http::header::CONTENT_TYPE;
+mod json;
 
+use http::HeaderMap;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
+
+use self::json::JsonScanner;
 use super::PARAMETER_METHODS;
+
+/// A larger JSON body is an API's, whose rejection must not wait for it. It is only scanned on its way.
+const JSON_READ_AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The name of the field, after its leading `_`.
 const NAME: &[u8; 6] = b"method";
@@ -40,8 +46,9 @@ impl FormMethods {
 pub struct FormScanner {
     urlencoded: Option<UrlencodedScanner>,
     multipart: Option<MultipartScanner>,
+    json: Option<JsonScanner>,
     found: FormMethods,
-    is_declared: bool,
+    is_read_ahead: bool,
 }
 
 impl FormScanner {
@@ -50,6 +57,7 @@ impl FormScanner {
         let mut is_declared = false;
         let mut is_urlencoded = false;
         let mut is_multipart = false;
+        let mut is_json = false;
         // Rack parses a POST without a type as URL-encoded, and a multipart one without a boundary too.
         let mut is_untyped = !headers.contains_key(CONTENT_TYPE);
 
@@ -64,20 +72,23 @@ impl FormScanner {
                 is_multipart = true;
                 is_urlencoded |= !has_boundary(&text);
             }
+            is_json |= text.contains("/json") || text.contains("+json");
             is_untyped |= text.is_empty() || text.starts_with([';', ',']);
         }
 
-        (is_declared || is_untyped).then(|| Self {
+        (is_declared || is_untyped || is_json).then(|| Self {
             urlencoded: (is_urlencoded || is_untyped).then(UrlencodedScanner::default),
             multipart: is_multipart.then(MultipartScanner::default),
+            json: is_json.then(JsonScanner::default),
             found: FormMethods::default(),
-            is_declared,
+            is_read_ahead: is_declared || (is_json && is_small(headers)),
         })
     }
 
-    /// Whether the client has declared the body as a form.
-    pub fn is_declared(&self) -> bool {
-        self.is_declared
+    /// Whether to scan the body before the request is checked. Any other body may be a stream whose client
+    /// waits for the response.
+    pub fn is_read_ahead(&self) -> bool {
+        self.is_read_ahead
     }
 
     /// The methods that the body has named so far.
@@ -102,8 +113,17 @@ impl FormScanner {
         if let Some(scanner) = &mut self.multipart {
             scanner.scan(data, &mut self.found);
         }
+        if let Some(scanner) = &mut self.json {
+            scanner.scan(data, &mut self.found);
+        }
         self.found != before
     }
+}
+
+/// Whether the client sends a small body without waiting for `100 Continue`.
+fn is_small(headers: &HeaderMap) -> bool {
+    let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
+    length.is_some_and(|length| length <= JSON_READ_AHEAD_BYTES_MAX) && !headers.contains_key(EXPECT)
 }
 
 fn has_boundary(content_type: &str) -> bool {
@@ -125,6 +145,10 @@ impl Word {
             *slot = byte;
             self.len += 1;
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.len == self.bytes.len()
     }
 
     fn as_bytes(&self) -> &[u8] {
@@ -332,6 +356,39 @@ mod tests {
             assert_eq!(found(content_type, "_method=PUT"), "PUT", "{content_type}");
         }
         assert_eq!(found("text/plain", "_method=PUT"), "");
-        assert!(FormScanner::of(&HeaderMap::new()).is_some_and(|scanner| !scanner.is_declared()));
+        assert!(FormScanner::of(&HeaderMap::new()).is_some_and(|scanner| !scanner.is_read_ahead()));
+    }
+
+    #[test]
+    fn only_the_top_level_member_counts_in_json() {
+        for body in [
+            r#"{"_method": "delete"}"#,
+            r#"{"a": {"b": ["}", "\\"]}, "a very long key with \" in it": 1, "\u005fmethod":"\u0044ELETE"}"#,
+        ] {
+            assert_eq!(found("application/vnd.api+json", body), "DELETE", "{body}");
+        }
+        for body in [
+            r#"{"a": {"_method": "PUT"}}"#,
+            r#"{"a": "_method", "PUT": "PUT"}"#,
+            r#"{"_method": "find", "b": "PUT"}"#,
+            r#"{"a": "\"_method\": \"PUT\""}"#,
+            r#"["_method", "PUT"]"#,
+        ] {
+            assert_eq!(found("application/json", body), "", "{body}");
+        }
+    }
+
+    #[test]
+    fn only_a_small_json_body_is_read_ahead() {
+        let is_read_ahead = |more: &[(&str, &str)]| {
+            let pairs = [("content-type", "application/json")].iter().chain(more);
+            let headers = pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            FormScanner::of(&headers.collect()).expect("a scanner").is_read_ahead()
+        };
+
+        assert!(is_read_ahead(&[("content-length", "65536")]));
+        assert!(!is_read_ahead(&[("content-length", "65537")]));
+        assert!(!is_read_ahead(&[("content-length", "20"), ("expect", "100-continue")]));
+        assert!(!is_read_ahead(&[]));
     }
 }

@@ -43,8 +43,7 @@ impl Routed {
         buffers: &BufferBudget,
         body_bytes_max: u64,
     ) -> Result<Self, Rejection> {
-        // A body without a type may be a stream whose client waits for the response.
-        if scanner.is_declared() {
+        if scanner.is_read_ahead() {
             ip_restriction::check_route(&self.rule, &self.received)?;
             self.received.limit_body(self.rule.route.body_limit().unwrap_or(body_bytes_max))?;
             self.read_ahead(&mut scanner, buffers).await?;
