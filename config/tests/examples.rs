@@ -289,8 +289,7 @@ fn the_example_of_matches_means_what_it_says() {
     // given the example that uses most keys of a match
     let text = fixture("routes.yaml");
     let checked = gateway::parse(&text).expect("valid");
-    let warned: Vec<&str> = checked.warnings.iter().map(|warning| warning.path.as_str()).collect();
-    assert_eq!(warned, ["routes[4].match.sources"], "other clients reach the route for `/`");
+    assert_eq!(checked.warnings, []);
     let configuration = checked.value;
     assert_eq!(configuration.routes.len(), 5);
 

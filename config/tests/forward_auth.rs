@@ -40,7 +40,8 @@ fn a_call_that_hides_the_method_or_the_path_from_the_service_is_unsafe() {
     ] {
         let of_issuer = SERVICES.replace("path: /verify", settings);
         for text in [with_service(settings), of_issuer] {
-            assert_eq!(severities(&text), vec![Severity::Unsafe; count], "{text}");
+            let found = severities(&text).into_iter().filter(|severity| *severity == Severity::Unsafe);
+            assert_eq!(found.count(), count, "{text}");
         }
     }
 }

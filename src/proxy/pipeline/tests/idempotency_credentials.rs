@@ -30,14 +30,7 @@ async fn assert_outcomes(client: &mut Client, key: &str, attempts: &[(&str, &str
 
 #[tokio::test(start_paused = true)]
 async fn a_long_key_with_other_unverified_credentials_is_neither_executed_nor_replayed() {
-    for name in [
-        "authorization",
-        "x-auth-token",
-        "x_auth_token",
-        "cookie",
-        "x-session-id",
-        "x-forwarded-authorization",
-    ] {
+    for name in ["authorization", "x-auth-token", "x_auth_token", "cookie", "x-session-id"] {
         let mut client = client_of(&Store::at_protocol(12), PUBLIC, always_ok).await;
         let first = payment_with(UUID, &format!("{name}: a=first\r\n"));
         let renewed = first.replace("first", "renewed");

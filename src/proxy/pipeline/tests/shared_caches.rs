@@ -78,7 +78,7 @@ async fn stored_responses_are_private_too_and_a_tenant_still_shares_them() {
     let hit = head(&mut client, &get(&bob)).await;
     let not_modified = head(&mut client, &get(&format!("{bob}if-none-match: \"1\"\r\n"))).await;
     sleep(Duration::from_secs(61)).await;
-    let stale = head(&mut client, &get(&bob)).await;
+    let stale = head(&mut client.another().await, &get(&bob)).await;
 
     for (head, expected) in
         [(miss, "; stored"), (hit, "; hit"), (not_modified, " 304 "), (stale, "last-good")]

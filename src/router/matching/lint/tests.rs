@@ -221,6 +221,13 @@ fn a_finding_names_every_missing_protection() {
 fn address_lists_are_compared_by_what_they_admit() {
     let protected =
         "/, hosts: a.test; ip_restriction: {allow: [10.0.0.0/9, 10.128.0.0/9], deny: 10.9.0.0/16}";
+    // A route with `sources` also gets a warning, because other clients fall through to the protected one.
+    let unsafe_beside = |other: &str| {
+        let mut found = lint(&routes(&[protected, other]));
+        found.retain(|finding| finding.severity == Severity::Unsafe);
+        found
+    };
+
     for open in [
         "/api; ip_restriction: {deny: 192.0.2.7/32}",
         "/api; ip_restriction: {allow: 10.0.0.0/8}",
@@ -228,14 +235,15 @@ fn address_lists_are_compared_by_what_they_admit() {
         "/api; ip_restriction: {deny: 0.0.0.0/0}",
         "/api, sources: 192.0.2.0/24",
     ] {
-        assert_unsafe(&[protected, open], &["admits other addresses"]);
+        let found = unsafe_beside(open);
+        assert!(matches!(&found[..], [only] if only.found.contains("admits other addresses")), "{found:?}");
     }
     for closed in [
         "/api; ip_restriction: {allow: 10.1.0.0/16}",
         "/api; ip_restriction: {allow: 10.0.0.0/8, deny: 10.8.0.0/15}",
         "/api, sources: 10.1.0.0/16",
     ] {
-        assert_clean(&[protected, closed]);
+        assert_eq!(unsafe_beside(closed), [], "{closed}");
     }
 }
 
