@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use config::diagnostic::{Diagnostic, Severity};
+use config::generated::is_generated;
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
 use config::route::{Condition, Match, Route};
@@ -71,6 +72,8 @@ impl<'a> Subject<'a> {
         sentence: String,
         help: impl Into<String>,
     ) -> Diagnostic {
+        // The controller's routes have the precedence that Kubernetes prescribes.
+        let severity = if is_generated(self.route.name.as_str()) { Severity::Warning } else { severity };
         let path = format!("routes[{}].{key}", self.index);
         Diagnostic { severity, ..Diagnostic::warning_at(path, sentence, help) }
     }

@@ -576,3 +576,11 @@ fn a_rule_on_the_path_does_not_cover_the_path_after_a_rewrite() {
         assert_clean(&[&root, &stripped]);
     }
 }
+
+#[test]
+fn a_bypass_of_a_generated_route_is_only_a_warning() {
+    let text = source(&["/admin; KEY", "/v1; strip_prefix: true"]).replace("r0", "r0--0123456789ab");
+    let found = lint(&config::gateway::parse(&text).expect(&text).value);
+
+    assert_eq!(Vec::from_iter(found.iter().map(|finding| finding.severity)), [Severity::Warning]);
+}
