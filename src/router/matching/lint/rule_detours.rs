@@ -29,9 +29,7 @@ impl Analysis<'_> {
         programs.retain(|program| program.reads().path);
         let admits = |path: &str| programs.iter().all(|program| holds_for(program, path));
 
-        // A pattern such as `^/admin` begins with its path too.
-        let constants = programs.iter().flat_map(|program| program.strings());
-        for guarded in constants.map(|text| text.trim_start_matches('^')) {
+        for guarded in programs.iter().flat_map(|program| program.strings()) {
             if self.is_exhausted() || !guarded.starts_with('/') || !protected.matches_path(guarded) {
                 continue;
             }

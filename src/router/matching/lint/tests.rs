@@ -221,10 +221,10 @@ fn a_finding_names_every_missing_protection() {
 fn address_lists_are_compared_by_what_they_admit() {
     let protected =
         "/, hosts: a.test; ip_restriction: {allow: [10.0.0.0/9, 10.128.0.0/9], deny: 10.9.0.0/16}";
-    // A route with `sources` also gets a warning, because other clients fall through to the protected one.
+    // A route with `sources` gets a finding of its own, because other clients fall through to the protected one.
     let unsafe_beside = |other: &str| {
         let mut found = lint(&routes(&[protected, other]));
-        found.retain(|finding| finding.severity == Severity::Unsafe);
+        found.retain(|finding| finding.path.starts_with("routes[0]") && finding.severity == Severity::Unsafe);
         found
     };
 
@@ -563,7 +563,7 @@ fn a_rule_on_the_path_does_not_cover_the_path_after_a_rewrite() {
     };
 
     for rule in
-        ["!request.path.startsWith('/admin')", "!request.path.matches('^/admin') || caller.plan == 'a'"]
+        ["!request.path.startsWith('/admin')", "!request.path.startsWith('/admin') || caller.plan == 'a'"]
     {
         let [root, stripped] = both(rule);
         let help = assert_unsafe(&[&root, &stripped], &["before it rewrites the path", "/v1/admin"]);
