@@ -86,6 +86,12 @@ pub enum Violation {
     )]
     UnresolvedEndpoint { team: TeamName, upstream: UpstreamName, host: String },
     #[error(
+        "The endpoint {host:?} of upstream \"{upstream}\" is in a domain that no other upstream uses, and \
+         could later point to another upstream's service on the same port. Use https or an IP address, or a \
+         name that an owner has listed in teams.{team}.endpoint_hosts."
+    )]
+    OutsideDomain { team: TeamName, upstream: UpstreamName, host: String },
+    #[error(
         "Upstream \"{upstream}\" runs the service of issuer \"{issuer}\", which can bill any tenant, so only \
          an owner can change it."
     )]

@@ -3,6 +3,9 @@
 //! An owner protects `shop.internal:80`, which resolves to `10.0.0.1`. A team's public route to
 //! `10.0.0.1:80`, or to another name for that address, would bypass the protection. Many services share the
 //! address of a load balancer, though, so a name passes if TLS verifies it or an owner has granted it.
+//!
+//! A comparison holds only while the name keeps its addresses. Anyone can register a public domain and repoint
+//! it afterwards, so the name must also be in a DNS zone that the cluster relies on already.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +29,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS_MAX: usize = 16;
 /// The targets of one SRV name.
 const SERVICE_TARGETS_MAX: usize = 1_000;
+
+/// Top-level domains in which no outsider can register a name.
+const PRIVATE_DOMAINS: [&str; 10] =
+    ["arpa", "consul", "corp", "home", "internal", "lan", "local", "localhost", "svc", "test"];
 
 /// An address of a name, and the port of its SRV record.
 type Found = (IpAddr, Option<u16>);
@@ -94,6 +101,28 @@ fn targets(upstream: &Upstream, sets: &EndpointSets) -> Vec<Target> {
     targets
 }
 
+/// The domain around a name, such as `corp.example.com` for `shop.corp.example.com`. `None` for an address, and
+/// for a name whose parent is a top-level domain.
+fn zone_of(host: &str) -> Option<String> {
+    let name = normalized(host);
+    let (_, parent) = name.split_once('.')?;
+    (parent.contains('.') && !is_numeric(&name)).then(|| parent.to_owned())
+}
+
+/// Whether only the operators of the cluster's own DNS can change the addresses of `host`.
+fn is_in_own_dns(host: &str, zones: &BTreeSet<String>) -> bool {
+    let name = normalized(host);
+    let Some((_, top_level)) = name.rsplit_once('.') else { return true };
+
+    let mut parents = name.match_indices('.').map(|(at, _)| &name[at + 1..]);
+    is_numeric(&name) || PRIVATE_DOMAINS.contains(&top_level) || parents.any(|parent| zones.contains(parent))
+}
+
+/// Includes the short forms that only a resolver reads, such as `127.1`.
+fn is_numeric(name: &str) -> bool {
+    name.parse::<IpAddr>().is_ok() || name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+}
+
 type Targets = Vec<(UpstreamName, Target)>;
 
 /// Drops the `targets` whose port none of the `others` can have.
@@ -112,6 +141,8 @@ pub struct EndpointComparison {
     team: TeamName,
     added: Targets,
     foreign: Targets,
+    /// The DNS zones of all foreign endpoints.
+    zones: BTreeSet<String>,
 }
 
 impl EndpointComparison {
@@ -140,7 +171,7 @@ impl EndpointComparison {
         let mut added = targets_of(after, true, &no_sets);
         added.retain(|(_, target)| !known.contains(target) && !is_granted(target));
         if added.is_empty() {
-            return Self { team: scope.team(), added, foreign: Targets::new() };
+            return Self { team: scope.team(), added, foreign: Targets::new(), zones: BTreeSet::new() };
         }
 
         let mut foreign = targets_of(before, false, sets);
@@ -150,9 +181,10 @@ impl EndpointComparison {
         }
         added.retain(|(_, it)| !it.is_verified || it.names.iter().any(|name| foreign_names.contains(name)));
 
+        let zones = foreign.iter().filter_map(|(_, target)| zone_of(&target.host)).collect();
         retain_shared_ports(&mut added, &foreign);
         retain_shared_ports(&mut foreign, &added);
-        Self { team: scope.team(), added, foreign }
+        Self { team: scope.team(), added, foreign, zones }
     }
 
     /// Resolves the hosts. Those whose lookup fails or times out are missing in the result.
@@ -200,6 +232,14 @@ impl EndpointComparison {
         }
 
         for (upstream, target) in &self.added {
+            if !is_in_own_dns(&target.host, &self.zones) {
+                return Err(Violation::OutsideDomain {
+                    team: self.team.clone(),
+                    upstream: upstream.clone(),
+                    host: target.host.clone(),
+                });
+            }
+
             // A name without an address could get any address later.
             let found = find(target).filter(|found| !found.is_empty());
             let found = found.ok_or_else(|| unresolved(upstream, target))?;
@@ -329,6 +369,30 @@ routes: []
 
         let granted = format!("teams: {{pay: {{endpoint_hosts: [alias.internal]}}}}\n{ACTIVE}");
         assert_eq!(verdict(&granted, "endpoints: 'http://alias.internal:80'").await, "");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_that_an_outsider_could_repoint_needs_tls_a_grant_or_a_port_of_its_own() {
+        let before = ACTIVE.replace("http://slow.internal:81", "http://slow.corp.example.com:81");
+        for host in ["pay.example.net", "pay.example.com", "paycorp.example.com", "pay.internal.example.net"]
+        {
+            let verdict = verdict(&before, &format!("endpoints: 'http://{host}:80'")).await;
+            assert!(verdict.contains("could later point"), "{host}: {verdict}");
+        }
+
+        for url in [
+            "http://pay.eu.corp.example.com:80",
+            "http://pay.pay.svc.cluster.local:80",
+            "http://pay:80",
+            "http://10.0.0.9:80",
+            "http://pay.example.net:82",
+            "https://pay.example.net",
+        ] {
+            assert_eq!(verdict(&before, &format!("endpoints: '{url}'")).await, "", "{url}");
+        }
+
+        let granted = format!("teams: {{pay: {{endpoint_hosts: ['*.example.net']}}}}\n{before}");
+        assert_eq!(verdict(&granted, "endpoints: 'http://pay.example.net:80'").await, "");
     }
 
     #[tokio::test(start_paused = true)]
