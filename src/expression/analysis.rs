@@ -38,6 +38,17 @@ impl Expression {
         strings
     }
 
+    /// The regular expressions of its calls of `matches`.
+    pub fn patterns(&self) -> Vec<&str> {
+        let mut patterns = Vec::new();
+        for node in self.root.nodes() {
+            if let Node::Call { function: Function::Matches { source, .. }, .. } = node {
+                patterns.push(&**source);
+            }
+        }
+        patterns
+    }
+
     /// Whether it has `orValue` with this string.
     pub fn has_default(&self, default: &str) -> bool {
         self.root

@@ -117,6 +117,7 @@ pub(crate) enum Function {
     /// The greatest or least number of a list.
     Extreme(Ordering),
     Matches {
+        source: Box<str>,
         pattern: Pattern,
         /// See [`Pattern::caseless`].
         caseless: Option<Pattern>,

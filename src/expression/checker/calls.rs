@@ -170,7 +170,8 @@ impl Checker<'_> {
         let may_test_path = self.reads.path || !self.reads.params.is_empty();
         let caseless =
             if may_test_path { Pattern::caseless(source, &mut self.free_caseless_bytes) } else { None };
-        Ok((self.apply(text, Function::Matches { pattern, caseless }, "matches", vec![node])?, Type::Bool))
+        let function = Function::Matches { source: source.into(), pattern, caseless };
+        Ok((self.apply(text, function, "matches", vec![node])?, Type::Bool))
     }
 
     fn join(&mut self, syntax: &IdedExpr, list: &IdedExpr, separator: Option<&IdedExpr>) -> Checked {

@@ -39,7 +39,7 @@ impl<'a> Comparison<'a> {
             Node::Element { access: Access::Optional, .. } if matches!(operands, [_, Value::Map(_)]) => {
                 Self::Lookup
             }
-            Node::Call { function: Function::Matches { pattern, caseless }, .. } => {
+            Node::Call { function: Function::Matches { pattern, caseless, .. }, .. } => {
                 Self::Matches(pattern, caseless.as_ref())
             }
             Node::Call { name, .. } => match &**name {

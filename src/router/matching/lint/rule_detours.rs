@@ -2,12 +2,13 @@
 //!
 //! `!request.path.startsWith('/admin')` reads the path that the client has sent. On a route that strips `/v1`,
 //! it admits `/v1/admin`, which the upstream receives as `/admin`. The paths that are tried are the rule's own
-//! string constants.
+//! string constants, and examples of its patterns.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
 
 use config::expressions::ExpressionKey;
+use config::pattern::Pattern;
 use expression::{Evaluator, Expression, Field, Inputs, Json, Pair};
 
 use super::detours::requests_for;
@@ -29,7 +30,8 @@ impl Analysis<'_> {
         programs.retain(|program| program.reads().path);
         let admits = |path: &str| programs.iter().all(|program| holds_for(program, path));
 
-        for guarded in programs.iter().flat_map(|program| program.strings()) {
+        let named = Vec::from_iter(programs.iter().flat_map(|program| named_strings(program)));
+        for guarded in &named {
             if self.is_exhausted() || !guarded.starts_with('/') || !protected.matches_path(guarded) {
                 continue;
             }
@@ -59,6 +61,14 @@ impl Analysis<'_> {
             }
         }
     }
+}
+
+fn named_strings(rule: &Expression) -> Vec<String> {
+    let mut strings = Vec::from_iter(rule.strings().into_iter().map(str::to_owned));
+    for pattern in rule.patterns().into_iter().flat_map(Pattern::parse) {
+        strings.extend_from_slice(pattern.examples());
+    }
+    strings
 }
 
 /// A rule that fails rejects the request.

@@ -563,7 +563,7 @@ fn a_rule_on_the_path_does_not_cover_the_path_after_a_rewrite() {
     };
 
     for rule in
-        ["!request.path.startsWith('/admin')", "!request.path.startsWith('/admin') || caller.plan == 'a'"]
+        ["!request.path.startsWith('/admin')", "!request.path.matches('^/admin(/|$)') || caller.plan == 'a'"]
     {
         let [root, stripped] = both(rule);
         let help = assert_unsafe(&[&root, &stripped], &["before it rewrites the path", "/v1/admin"]);
