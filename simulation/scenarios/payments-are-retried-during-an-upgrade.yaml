@@ -1,7 +1,7 @@
 # Clients retry their payments at two nodes with renewed credentials, while the cluster switches from protocol 11.
 # No payment is executed twice, and no response goes to another caller.
-for: 16s
-calm: 15s
+for: 26s
+calm: 10s
 nodes: 3
 upgrade_from: 11
 network: {delay: 2ms to 20ms}
