@@ -272,7 +272,8 @@ impl Records {
             keep_ns,
             origin: self.origin.clone(),
         };
-        let mut status = previous.interpret(self.begin(previous.key, begin, true).await?);
+        let mut status =
+            previous.interpret(self.begin(previous.key, begin, previous.covers_credentials).await?);
 
         // Then, after the switch and without such a record, the current key.
         if status == IdempotencyStatus::Accepted {

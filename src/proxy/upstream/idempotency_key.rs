@@ -48,7 +48,7 @@ impl RecordKeys {
             // The client's key is the salt, because the cluster stores this digest of a password.
             credentials: hash(&[&bare_key, &scope, &credentials.compared_digest()]),
             previous: PreviousKey::of(admitted, &bare_key, &credentials),
-            legacy: LegacyKey::of(admitted, client_key),
+            legacy: LegacyKey::of(admitted, client_key, &credentials),
         }
     }
 

@@ -18,7 +18,8 @@ pub(in crate::upstream) struct PreviousKey {
     pub cookies: [u8; 32],
     is_anonymous: bool,
     /// Whether its record has all credentials that the request must repeat.
-    covers_credentials: bool,
+    /// Only then may it hold the response.
+    pub covers_credentials: bool,
 }
 
 /// The key of protocol 3, which several callers may share.
@@ -83,10 +84,11 @@ fn unverified_credentials<'r>(rule: &'r RouteRule, headers: &'r HeaderMap) -> Ve
 
 impl LegacyKey {
     /// - `client_key`: as it was sent, with any quotes.
-    pub(super) fn of(admitted: &Admitted, client_key: &[u8]) -> Self {
+    pub(super) fn of(admitted: &Admitted, client_key: &[u8], credentials: &Credentials<'_>) -> Self {
         let route = &admitted.rule().route;
         let identity = admitted.identity().map(|identity| &**identity);
-        let allows_replay = allows_legacy_replay(route, identity);
+        // The key covers no unverified credential.
+        let allows_replay = credentials.compared.is_empty() && allows_legacy_replay(route, identity);
         Self { key: legacy_key(route.name.as_str(), identity, client_key), allows_replay }
     }
 }
@@ -94,7 +96,7 @@ impl LegacyKey {
 /// Whether a response that is stored under the caller's legacy key may be replayed to it.
 fn allows_legacy_replay(route: &Route, identity: Option<&Identity>) -> bool {
     let Some(identity) = identity else {
-        // All callers of a public route share their legacy keys, and that is what its clients rely on.
+        // Callers without any credential cannot be told apart.
         return route.forward_auth.is_none();
     };
 
