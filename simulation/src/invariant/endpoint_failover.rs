@@ -1,21 +1,26 @@
 //! Failover: if only one endpoint of an upstream refuses connections, resets, trickles, fails or sends
 //! garbage, no safe request fails, because another endpoint serves it.
 //!
-//! Checked until a fault of another kind starts, or one of another endpoint. Source:
-//! `docs/guides/retries.md`.
+//! Checked until a fault of another kind starts, or one of another endpoint. A burst that can empty the retry
+//! budget before the endpoint is ejected is exempt. Source: `docs/guides/retries.md`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Verdict};
-use crate::history::event::{Event, RequestEnd};
+use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 use crate::plan::Plan;
 
 /// Faults that a retry always recovers from. A timeout is retried only if the node has seen the path succeed.
 const RECOVERABLE: [&str; 6] = ["refuses", "resets", "fails", "garbage", "trickles", "wavers"];
 
+/// The retries that a node's full budget allows at once.
+const RETRIES_AT_ONCE: usize = 10;
+
+#[derive(Default)]
 pub struct EndpointFailover {
     /// Upstreams with several endpoints, at least the default retries and no session affinity in every
     /// revision.
@@ -26,6 +31,8 @@ pub struct EndpointFailover {
     endpoint: Option<String>,
     /// Requests with a safe method.
     safe: BTreeSet<RequestNumber>,
+    /// The safe requests in progress, including exempt ones, by node and route.
+    in_progress: BTreeMap<(HostNumber, String), BTreeSet<RequestNumber>>,
     count: u64,
 }
 
@@ -41,7 +48,16 @@ impl EndpointFailover {
             })
         };
         let several = plan.setup.upstreams().into_iter().filter(|name| !has_one(name)).collect();
-        Self { several, is_over: false, endpoint: None, safe: BTreeSet::new(), count: 0 }
+        Self { several, ..Self::default() }
+    }
+
+    fn safe_request_sent(&mut self, request: &Request) {
+        self.safe.insert(request.number);
+        let beside = self.in_progress.entry((request.node, request.route.route.clone())).or_default();
+        beside.insert(request.number);
+        if beside.len() > RETRIES_AT_ONCE {
+            self.safe.retain(|number| !beside.contains(number));
+        }
     }
 
     /// Ends the check, unless retries recover from the fault and no other endpoint has had a fault.
@@ -69,13 +85,16 @@ impl Invariant for EndpointFailover {
             Event::FaultBegan(sentence) => self.fault_began(sentence),
             Event::ProcessEnded { .. } => self.is_over = true,
             Event::RequestSent(request) if matches!(request.route.method.as_str(), "GET" | "HEAD") => {
-                self.safe.insert(request.number);
+                self.safe_request_sent(request);
             }
             // A logged response may exceed the timeout at every endpoint.
             Event::Scripted { number, script } if script.failure.is_some() || script.is_logged() => {
                 self.safe.remove(number);
             }
             Event::RequestEnded { number, node, end } => {
+                for beside in self.in_progress.values_mut() {
+                    beside.remove(number);
+                }
                 let is_safe = self.safe.remove(number);
                 let RequestEnd::Responded { status, echo, .. } = end else { return Ok(()) };
                 if self.is_over || !is_safe || self.endpoint.is_none() {
@@ -122,5 +141,19 @@ mod tests {
         assert_eq!(check(&["upstream second/1 fails"], 502, None), Ok(()), "it has no other");
         assert_eq!(check(&["upstream first/1 fails", "upstream first/2 fails"], 502, None), Ok(()));
         assert_eq!(check(&["kill leader", "upstream first/1 fails"], 502, None), Ok(()));
+    }
+
+    #[test]
+    fn only_a_burst_above_the_retry_budget_is_exempt() {
+        let check = |at_once: RequestNumber, failed: RequestNumber| {
+            let mut events = vec![Event::FaultBegan("at 1s upstream first/1 fails for 3s".to_owned())];
+            let end = |number| responded(number, if number == failed { 503 } else { 200 }, Some(number));
+            events.extend((1..=at_once).map(sent_openly).chain((1..=at_once).map(end)));
+            events.extend([sent_openly(99), end(99)]);
+            check(&mut EndpointFailover::new(&Plan::draw(1, Some(3), 9_000, &[])), &events)
+        };
+        assert!(check(10, 1).is_err());
+        assert_eq!(check(11, 1), Ok(()));
+        assert!(check(11, 99).is_err(), "a request after the burst");
     }
 }
