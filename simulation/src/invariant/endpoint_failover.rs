@@ -25,13 +25,15 @@ pub struct EndpointFailover {
     /// Upstreams with several endpoints, at least the default retries and no session affinity in every
     /// revision.
     several: BTreeSet<String>,
+    /// The upstreams of each route, in any revision.
+    upstreams: BTreeMap<String, BTreeSet<String>>,
     /// Another fault has begun.
     is_over: bool,
     /// The faulty endpoint.
     endpoint: Option<String>,
     /// Requests with a safe method.
     safe: BTreeSet<RequestNumber>,
-    /// The safe requests in progress, including exempt ones, by node and route.
+    /// The safe requests in progress, including exempt ones, by node and upstream.
     in_progress: BTreeMap<(HostNumber, String), BTreeSet<RequestNumber>>,
     count: u64,
 }
@@ -48,15 +50,25 @@ impl EndpointFailover {
             })
         };
         let several = plan.setup.upstreams().into_iter().filter(|name| !has_one(name)).collect();
-        Self { several, ..Self::default() }
+
+        let mut upstreams = BTreeMap::<_, BTreeSet<_>>::new();
+        for route in plan.setup.gateway.iter().flat_map(|revision| &revision.document.routes) {
+            upstreams
+                .entry(route.name.to_string())
+                .or_default()
+                .extend(route.upstreams().map(ToString::to_string));
+        }
+        Self { several, upstreams, ..Self::default() }
     }
 
     fn safe_request_sent(&mut self, request: &Request) {
         self.safe.insert(request.number);
-        let beside = self.in_progress.entry((request.node, request.route.route.clone())).or_default();
-        beside.insert(request.number);
-        if beside.len() > RETRIES_AT_ONCE {
-            self.safe.retain(|number| !beside.contains(number));
+        for upstream in self.upstreams.get(&request.route.route).into_iter().flatten() {
+            let beside = self.in_progress.entry((request.node, upstream.clone())).or_default();
+            beside.insert(request.number);
+            if beside.len() > RETRIES_AT_ONCE {
+                self.safe.retain(|number| !beside.contains(number));
+            }
         }
     }
 
