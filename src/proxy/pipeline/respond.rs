@@ -148,6 +148,9 @@ fn edit_headers_for_caller(
     // An edit that hides the upstream's `Vary` does not change what the response depends on.
     let upstream_varies = shared_caches::varies_by(headers, names);
     edit_headers(rule, exchange.variables.as_deref(), rejection, headers);
+    if !upstream_varies && !shared_caches::has_cache_headers(headers) {
+        return;
+    }
 
     // An approval does not show whether the service has recognized the caller.
     let is_authenticated = exchange.identity.is_some() || rule.forward_auth.is_some();

@@ -13,6 +13,14 @@ const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control
 /// The directives of `Cache-Control` that let any cache reuse a response.
 const LIFETIMES: [&str; 4] = ["max-age", "stale-while-revalidate", "stale-if-error", "immutable"];
 
+/// Whether a response has a header that tells a cache what to store. One pass costs less than their lookups.
+pub fn has_cache_headers(response: &HeaderMap) -> bool {
+    response.keys().any(|name| {
+        matches!(*name, header::CACHE_CONTROL | header::EXPIRES | header::LAST_MODIFIED | header::VARY)
+            || is_targeted(name)
+    })
+}
+
 /// Whether `Vary` covers one of `names`. A service may spell `-` as `_`.
 pub fn varies_by(response: &HeaderMap, names: &[HeaderName]) -> bool {
     let mut varied = response.get_all(header::VARY).iter().flat_map(header_values::items);
@@ -40,9 +48,6 @@ pub fn make_private_unless_shared(status: StatusCode, response: &mut HeaderMap) 
             || is_targeted(name)
     };
     let has_implied_lifetime = response.keys().any(implies_lifetime);
-    if !has_implied_lifetime && !response.contains_key(header::CACHE_CONTROL) {
-        return;
-    }
 
     let needs_private = match Directives::parse(response) {
         Some(directives) if directives.has("no-store") => false,
@@ -127,7 +132,9 @@ mod tests {
 
     fn for_authenticated_caller(status: StatusCode, lines: &str) -> HeaderMap {
         let mut response = headers(lines);
-        make_private_unless_shared(status, &mut response);
+        if has_cache_headers(&response) {
+            make_private_unless_shared(status, &mut response);
+        }
         response
     }
 
@@ -161,6 +168,7 @@ mod tests {
     fn a_response_that_is_meant_to_be_shared_or_has_no_lifetime_is_unchanged() {
         for sent in [
             "etag: \"1\"",
+            "vary: accept",
             "cache-control: no-cache",
             "cache-control: max-age=60, private",
             "cache-control: Public, max-age=60|surrogate-control: max-age=600",
