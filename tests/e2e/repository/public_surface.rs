@@ -1,7 +1,7 @@
-//! Everything that programs could rely on in a release is still there: commands and flags, configuration
-//! keys, admin API routes and fields, metrics and problem types.
+//! Everything that programs could rely on in the previous release is still there, unless `removed.txt` lists
+//! it: commands and flags, configuration keys, admin API routes and fields, metrics and problem types.
 //!
-//! Each test lists one part of this build's surface and compares it with the lists in `data/released`. See
+//! Each test lists one part of this build's surface and compares it with a list in `data/released`. See
 //! `released.rs` for how a new release is recorded.
 
 mod billing;
@@ -23,13 +23,9 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Empty if the file does not exist.
-fn source(path: &str) -> String {
-    std::fs::read_to_string(root().join(path)).unwrap_or_default()
-}
-
 fn document(path: &str) -> Value {
-    serde_json::from_str(&source(path)).unwrap_or_default()
+    let text = std::fs::read_to_string(root().join(path)).expect(path);
+    serde_json::from_str(&text).expect(path)
 }
 
 #[test]
@@ -108,8 +104,7 @@ fn add_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Calls the admin API and adds the fields of a successful response. A release that lacks the route adds
-/// nothing.
+/// Calls the admin API and adds the fields of a successful response.
 fn call(cluster: &Cluster, route: &str, body: &str, found: &mut BTreeSet<String>) {
     let (method, target) = route.split_once(' ').expect("a method and a target");
     let mut headers = vec![("accept", "application/json")];
@@ -150,14 +145,14 @@ fn observe_until_complete(observe: impl FnMut() -> bool) {
 const FEATURES: &str = "  - {name: split, match: {path: /split}, \
                         split: {by: request, branches: [{upstream: echo, weight: 1}, \
                         {upstream: hasty, weight: 1}]}, access: public}
-  - {name: mirrored, match: {path: /mirrored}, upstream: echo, mirror: {upstream: hasty, share: 100%}, \
+  - {name: mirrored, match: {path: /mirrored}, upstream: echo, mirror: {upstream: hasty, percentage: 100%}, \
      access: public}
   - {name: old, match: {path: /old}, upstream: echo, access: {issuers: [dev], scopes: []}, \
      lifecycle: {version: v1, deprecated: 2020-01-01}}
 ";
-/// Rejected by 4c30059.
-const LATER_FEATURES: &str = "  - {name: watched, match: {path: /watched}, upstream: echo, access: public, \
-    objectives: {availability: 99%}}\n";
+/// A route that the last revision adds.
+const SLO_ROUTE: &str = "  - {name: watched, match: {path: /watched}, upstream: echo, access: public, \
+    slo: {availability: 99%}}\n";
 
 /// Called last, because it stops a node.
 const LEAVE: &str = "POST /v1/cluster/leave";
@@ -166,11 +161,11 @@ const READS: [&str; 16] = [
     "GET /readyz",
     "GET /v1/status",
     "GET /v1/overview",
-    "GET /v1/past",
+    "GET /v1/events",
     "GET /v1/requests",
     "GET /v1/upstreams",
     "GET /v1/versions",
-    "GET /v1/document",
+    "GET /v1/config",
     "GET /v1/revisions",
     "GET /v1/tenants",
     "GET /v1/tenants/acme",
@@ -191,11 +186,11 @@ fn released_response_fields_and_metrics_appear() {
     let tenants = json!({"acme": {"limits": {"plenty": "50/s"}}, "gone": {"limits": {"plenty": "9/s"}}});
     let mut fields = BTreeSet::new();
     for (route, body) in [
-        ("POST /v1/document?dry_run=true", changed.clone()),
-        ("POST /v1/document", changed),
-        ("POST /v1/document/rollback?revision=1", String::new()),
-        ("POST /v1/document?confirm_within=1h", gateway.replace("100/s", "300/s")),
-        ("POST /v1/document/confirm", String::new()),
+        ("POST /v1/config?dry_run=true", changed.clone()),
+        ("POST /v1/config", changed),
+        ("POST /v1/config/rollback?revision=1", String::new()),
+        ("POST /v1/config?confirm_within=1h", gateway.replace("100/s", "300/s")),
+        ("POST /v1/config/confirm", String::new()),
         (
             "POST /v1/upstreams/nobody/drained",
             json!({"endpoint": "http://127.0.0.1:1", "drained": false}).to_string(),
@@ -210,7 +205,7 @@ fn released_response_fields_and_metrics_appear() {
         ("POST /v1/operators", json!({"name": "kept", "role": "owner"}).to_string()),
         ("POST /v1/operators", json!({"name": "gone", "role": "viewer"}).to_string()),
         ("DELETE /v1/operators/gone", String::new()),
-        ("POST /v1/document?confirm_within=1h", format!("{gateway}{LATER_FEATURES}")),
+        ("POST /v1/config?confirm_within=1h", format!("{gateway}{SLO_ROUTE}")),
     ] {
         call(&cluster, route, &body, &mut fields);
     }

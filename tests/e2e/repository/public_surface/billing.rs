@@ -1,5 +1,4 @@
-//! The response fields and metrics of calendar quotas, concurrency limits, meters and contracts. The first
-//! two releases have none.
+//! The response fields and metrics of calendar quotas, concurrency limits, meters and contracts.
 
 use std::collections::BTreeSet;
 

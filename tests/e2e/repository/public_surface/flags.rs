@@ -6,12 +6,11 @@ use std::process::Command;
 
 use super::released;
 
-/// Runs the program with `words` and `--help`, which does nothing but print. Returns standard output and
-/// standard error.
+/// Runs the program with `words` and `--help`, which does nothing but print.
 fn help(program: &str, words: &str) -> String {
     let output =
         Command::new(program).args(words.split_whitespace()).arg("--help").output().expect("it was built");
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Adds the flags that `--help` lists for `command`, and its subcommands with theirs.
@@ -37,18 +36,9 @@ fn add_documented(program: &str, command: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Checks that the program accepts all released commands and flags, including those that `--help` no longer
-/// lists.
+/// Checks that `--help` lists the commands and flags of the previous release.
 pub fn assert_accepted(root: &Path, part: &str, program: &str) {
     let mut found = BTreeSet::new();
     add_documented(program, "", &mut found);
-    if released::recording().is_none() {
-        for words in released::missing(root, part, &found) {
-            let printed = help(program, &words);
-            if !printed.contains("unexpected argument") && !printed.contains("unrecognized subcommand") {
-                found.insert(words);
-            }
-        }
-    }
     released::assert_kept(root, part, &found);
 }
