@@ -20,7 +20,6 @@ mod import;
 mod incident;
 mod input;
 mod key;
-mod log_aliases;
 mod openapi;
 mod operator;
 pub mod pki;

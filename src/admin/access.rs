@@ -86,11 +86,9 @@ mod tests {
             .collect();
 
         for operation in crate::routes::all().into_iter().map(|route| route.description) {
-            for path in [operation.path].into_iter().chain(operation.alias) {
-                let row = format!("{} {path} {}", operation.method, permissions(&operation));
-                assert!(recorded.contains(&row), "permissions.txt lacks the row: {row}");
-                recorded.retain(|other| *other != row);
-            }
+            let row = format!("{} {} {}", operation.method, operation.path, permissions(&operation));
+            assert!(recorded.contains(&row), "permissions.txt lacks the row: {row}");
+            recorded.retain(|other| *other != row);
         }
         assert!(recorded.is_empty(), "no operation has these rows: {recorded:#?}");
     }

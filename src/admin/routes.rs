@@ -124,7 +124,7 @@ pub fn matched(request: &Request) -> &'static Description {
         return &UNDECLARED;
     };
     let method = if request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
-    let found = SERVED.iter().find(|it| *it.method == method && (it.path == path || it.alias == Some(path)));
+    let found = SERVED.iter().find(|it| *it.method == method && it.path == path);
     found.unwrap_or(&UNDECLARED)
 }
 

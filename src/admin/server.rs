@@ -69,9 +69,6 @@ pub fn serve_controller(
 fn router(admin: &Arc<AdminState>) -> Router {
     let mut router = monitoring::undocumented(admin);
     for Route { description, handler } in routes::served() {
-        if let Some(alias) = description.alias {
-            router = router.route(alias, handler.clone());
-        }
         router = router.route(description.path, handler);
     }
     router

@@ -30,7 +30,6 @@ pub const GET_CONFIG: Operation<RevisionQuery, EmptyBody, ConfigYaml> = Operatio
      revision.",
     Role::Viewer,
 )
-.alias("/v1/document")
 .open_to_controller()
 .without_offload();
 
@@ -41,7 +40,6 @@ pub const APPLY_CONFIG: Operation<ChangeOptions, ConfigSource, ChangeResponse> =
      errors.",
     Role::Operator,
 )
-.alias("/v1/document")
 .with_dry_run()
 .open_to_teams()
 .open_to_controller()
@@ -56,7 +54,6 @@ pub const CONFIRM_CONFIG: Operation<ConfirmQuery, EmptyBody, ConfigConfirmed> = 
     "Keep the configuration that is on trial.",
     Role::Operator,
 )
-.alias("/v1/document/confirm")
 .open_to_teams();
 
 pub const ROLL_BACK_CONFIG: Operation<RollbackQuery, EmptyBody, ChangeResponse> = Operation::post(
@@ -65,7 +62,6 @@ pub const ROLL_BACK_CONFIG: Operation<RollbackQuery, EmptyBody, ChangeResponse> 
     "Apply an earlier revision again, under a new number.",
     Role::Operator,
 )
-.alias("/v1/document/rollback")
 .with_dry_run()
 .overwritten_by_controller();
 
@@ -482,10 +478,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_use_the_released_path_and_omit_unset_options() {
+    fn calls_omit_unset_options() {
         let options = ChangeOptions { expected: Some(7), message: "a b+c".to_owned(), ..Default::default() };
         let request = roll_back(3, options).request().expect("a valid target");
-        assert_eq!(request.uri(), "/v1/document/rollback?revision=3&expected=7&message=a%20b%2Bc");
+        assert_eq!(request.uri(), "/v1/config/rollback?revision=3&expected=7&message=a%20b%2Bc");
     }
 
     #[test]

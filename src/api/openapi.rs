@@ -64,11 +64,9 @@ struct SecurityScheme {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationObject {
-    operation_id: String,
+    operation_id: &'static str,
     summary: &'static str,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    deprecated: bool,
-    /// The required role, and the alias of the path.
+    /// The required role.
     pub description: String,
     /// Path and query parameters.
     pub parameters: Vec<Parameter>,
@@ -167,15 +165,6 @@ impl OpenApi {
         let mut paths: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for operation in operations {
             let method = operation.method.as_str().to_lowercase();
-            if let Some(alias) = operation.alias {
-                let object = OperationObject {
-                    operation_id: format!("{}Legacy", operation.id),
-                    deprecated: true,
-                    description: format!("An alias of `{}`.", operation.path),
-                    ..describe(&operation, &mut requests, &mut responses)
-                };
-                paths.entry(alias).or_default().insert(method.clone(), object);
-            }
             let object = describe(&operation, &mut requests, &mut responses);
             paths.entry(operation.path).or_default().insert(method, object);
         }
@@ -220,12 +209,10 @@ fn describe(
         content: content(vec![("application/problem+json", responses.subschema_for::<ProblemDetails>())]),
     };
 
-    let alias = operation.alias.map(|alias| format!(" Also available as `{alias}`.")).unwrap_or_default();
     OperationObject {
-        operation_id: operation.id.to_owned(),
-        deprecated: false,
+        operation_id: operation.id,
         summary: operation.summary,
-        description: format!("Requires the role `{}`.{alias}", operation.role),
+        description: format!("Requires the role `{}`.", operation.role),
         parameters,
         request_body,
         responses: BTreeMap::from([

@@ -34,8 +34,6 @@ pub struct Description {
     pub method: &'static Method,
     /// The documented path, with at most one `{parameter}`.
     pub path: &'static str,
-    /// The path under which the operation was first released, if that differs.
-    pub alias: Option<&'static str>,
     /// One sentence.
     pub summary: &'static str,
     /// The status of a successful response.
@@ -152,7 +150,6 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
             id,
             method,
             path,
-            alias: None,
             summary,
             status: StatusCode::OK,
             role,
@@ -177,13 +174,6 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
             response: R::content,
         };
         Self { description, types: PhantomData }
-    }
-
-    /// Also serves the operation under the path that it was released with. Clients call that one, because
-    /// every release has it.
-    pub const fn alias(mut self, path: &'static str) -> Self {
-        self.description.alias = Some(path);
-        self
     }
 
     /// Sets the status of a successful response, which is 200 by default.
@@ -280,8 +270,8 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
 
     /// Builds a call with a query and a body.
     pub fn with(&self, query: &Q, body: &B) -> Call<R> {
-        let Description { method, path, alias, .. } = self.description;
-        Call::new(method.clone(), alias.unwrap_or(path), query.encode(), body.media_type(), body.encode())
+        let Description { method, path, .. } = self.description;
+        Call::new(method.clone(), path, query.encode(), body.media_type(), body.encode())
     }
 }
 

@@ -108,7 +108,7 @@ impl SourceArgs {
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ChangeArgs {
     /// Fail unless this revision is active.
-    #[arg(long = "expect-revision", alias = "expect", alias = "expected", value_name = "REVISION")]
+    #[arg(long = "expect-revision", value_name = "REVISION")]
     pub expected: Option<u64>,
     /// The reason for the change, shown by `quorumgate history`.
     #[arg(long, short, value_name = "TEXT")]

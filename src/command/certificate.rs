@@ -29,7 +29,7 @@ enum CertificateCommand {
         /// Identifies the certificate in lists and alerts.
         name: String,
         /// PEM file of the certificate, followed by intermediate certificates.
-        #[arg(long, alias = "cert", value_name = "FILE")]
+        #[arg(long, value_name = "FILE")]
         certificate: PathBuf,
         /// PEM file of its private key.
         // Otherwise the parser would print PEM text as an unknown flag.

@@ -36,7 +36,7 @@ pub use load_test::Kill;
 #[derive(Debug, clap::Args)]
 pub struct Demo {
     /// Run a load test for this long, such as `30s` or `2m`, then print a verdict.
-    #[arg(long, alias = "drive", value_name = "DURATION", value_parser = crate::command::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::command::duration)]
     duration: Option<Duration>,
     /// The load to send.
     #[arg(long, value_name = "SCENARIO", default_value = "mixed")]
@@ -48,7 +48,6 @@ pub struct Demo {
     /// The percentage of an ideal token bucket's admissions that each tenant must reach. Implies --strict.
     #[arg(
         long,
-        alias = "floor",
         value_name = "PERCENT",
         requires = "duration",
         value_parser = clap::value_parser!(u8).range(1..=99)
@@ -57,8 +56,8 @@ pub struct Demo {
     /// Kill a node with SIGKILL halfway through the load test, and restart it shortly afterwards.
     #[arg(long, value_name = "ROLE", requires = "duration")]
     kill: Option<Kill>,
-    /// Rehearse a rolling upgrade from this older binary to the running one. All nodes but the last are also
-    /// rolled back once.
+    /// Rehearse a rolling upgrade from this binary of the previous release to the running one. All nodes but
+    /// the last are also rolled back once.
     #[arg(long, value_name = "BINARY", requires = "duration", conflicts_with = "kill")]
     upgrade_from: Option<PathBuf>,
     /// The number of nodes.

@@ -63,8 +63,6 @@ pub(super) fn grouped(command: clap::Command) -> clap::Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
     use crate::command::Cli;
 
@@ -84,15 +82,5 @@ mod tests {
         let help = Cli::definition().render_help().to_string();
         assert!(help.contains("\nCluster commands:\n  run           Run a node"), "{help}");
         assert!(help.contains("--output") && help.contains("\nExit codes:\n"), "{help}");
-    }
-
-    #[test]
-    fn old_flag_names_are_aliases() {
-        let parse = |line: &str| format!("{:?}", Cli::try_parse_from(line.split(' ')).expect(line));
-        assert_eq!(
-            parse("q demo --drive 30s --floor 80"),
-            parse("q demo --duration 30s --min-utilization 80")
-        );
-        assert_eq!(parse("q pki --missing a"), parse("q pki --skip-existing a"));
     }
 }

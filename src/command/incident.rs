@@ -31,10 +31,10 @@ pub struct Incident {
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
     /// Write an HTML incident report to FILE.
-    #[arg(long, alias = "page", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     /// Write a simulation plan that reproduces the incident to FILE.
-    #[arg(long, alias = "weather", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     sim_plan: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminArgs,

@@ -52,7 +52,7 @@ pub(super) struct Pki {
     #[arg(long)]
     renew: bool,
     /// Skip nodes that already have a certificate and key.
-    #[arg(long, alias = "missing", conflicts_with = "renew")]
+    #[arg(long, conflicts_with = "renew")]
     skip_existing: bool,
     /// Also issue the certificate that all non-voters share, as non-voter.pem and non-voter.key.
     #[arg(long)]

@@ -20,9 +20,9 @@ const READY: Operation<NoQuery, EmptyBody, Readiness> =
     Operation::get("ready", "/readyz", "Check readiness.", Role::Viewer);
 const STARTUP: Operation<NoQuery, EmptyBody, Readiness> =
     Operation::get("startup", "/readyz/startup", "Check that a restart is complete.", Role::Viewer);
-/// The demo may start an older binary, so this uses the path and media type that every release accepts.
+/// Sends plain YAML, which the node parses itself.
 const APPLY_YAML: Operation<NoQuery, ConfigYaml, PlainText> =
-    Operation::post("applyYaml", "/v1/document", "Replace the gateway configuration.", Role::Operator);
+    Operation::post("applyYaml", "/v1/config", "Replace the gateway configuration.", Role::Operator);
 
 pub async fn live(admin: SocketAddr, timeout: Duration) -> Result<(), CommandError> {
     client::send(admin, &LIVE.call(), timeout).await.map(drop)

@@ -15,8 +15,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from src/command. To update: WRITE_SCHEMAS=1 cargo test --lib command::reference -->
 
-`quorumgate COMMAND --help` prints the same information. Earlier names of flags still work; see \
-[aliases](aliases.md).
+`quorumgate COMMAND --help` prints the same information.
 ";
 
 /// clap strips the final period from help texts.

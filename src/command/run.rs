@@ -24,7 +24,6 @@ use tracing_subscriber::filter::{Directive, Targets};
 use world::fatal::Fatal;
 
 use super::input::OverlayArgs;
-use super::log_aliases::with_current_paths;
 use super::print;
 use crate::command::error::{CommandError, CommandFailure};
 
@@ -183,7 +182,7 @@ const LIBRARY_LEVELS: [(&str, &str); 2] = [(LOG_TARGET, "off"), ("ractor", "warn
 
 /// Parses the operator's filter, and adds the defaults for libraries.
 fn filter(text: &str) -> Result<EnvFilter, Diagnostic> {
-    let mut filter = EnvFilter::try_new(with_current_paths(text)).map_err(|error| Diagnostic {
+    let mut filter = EnvFilter::try_new(text).map_err(|error| Diagnostic {
         severity: Severity::Error,
         line: 0,
         column: 0,
@@ -244,21 +243,19 @@ mod tests {
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             tracing::info!(target: "quorumgate_cluster::replica::slot", "ours");
-            tracing::info!(target: "quorumgate_proxy::upstream::pool", "moved");
             tracing::error!(target: LOG_TARGET, "its error");
             tracing::info!(target: LOG_TARGET, "its step");
         });
         let text = String::from_utf8(lines.0.lock().expect("no panic").clone()).expect("text");
-        ["ours", "moved", "its error", "its step"].into_iter().filter(|line| text.contains(line)).collect()
+        ["ours", "its error", "its step"].into_iter().filter(|line| text.contains(line)).collect()
     }
 
     #[test]
     fn library_logs_are_hidden_unless_requested() {
-        assert_eq!(logged("info"), ["ours", "moved"]);
-        assert_eq!(logged("info,quorumgate=debug"), ["ours", "moved"]);
-        assert_eq!(logged("debug"), ["ours", "moved", "its error", "its step"]);
-        assert_eq!(logged(&format!("info,{LOG_TARGET}=warn")), ["ours", "moved", "its error"]);
-        assert_eq!(logged("error,quorumgate::upstream=info"), ["moved"]);
+        assert_eq!(logged("info"), ["ours"]);
+        assert_eq!(logged("info,quorumgate=debug"), ["ours"]);
+        assert_eq!(logged("debug"), ["ours", "its error", "its step"]);
+        assert_eq!(logged(&format!("info,{LOG_TARGET}=warn")), ["ours", "its error"]);
         let message = filter("info,quorumgate=loud").expect_err("no level").to_string();
         assert!(message.contains("a filter such as `info`"), "{message}");
     }
@@ -267,6 +264,6 @@ mod tests {
     fn level_names_of_other_programs_select_the_nearest_level() {
         let directives = |filter: &str| LogFile { filter: filter.to_owned(), json: false }.directives();
         assert_eq!(directives("WARNING, h2=crit"), "warn,h2=error");
-        assert_eq!(logged(&directives("notice")), ["ours", "moved"]);
+        assert_eq!(logged(&directives("notice")), ["ours"]);
     }
 }

@@ -14,8 +14,7 @@ pub const EVENTS: Operation<EventsQuery, EmptyBody, Events> = Operation::get(
     "/v1/events",
     "List node starts, elections, alerts and revisions of the last 24 hours.",
     Role::Viewer,
-)
-.alias("/v1/past");
+);
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EventsQuery {

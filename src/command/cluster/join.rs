@@ -19,7 +19,7 @@ pub struct Join {
     #[command(flatten)]
     admin: AdminArgs,
     /// How long to wait. The node keeps trying after the command exits.
-    #[arg(long, alias = "within", default_value = "15m", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
     /// Exit with 1 if the node cannot read a TLS file of an upstream. By default that is only a warning.
     #[arg(long)]

@@ -20,7 +20,7 @@ pub struct Leave {
     #[command(flatten)]
     admin: AdminArgs,
     /// How long to wait. The removal continues after the command exits.
-    #[arg(long, alias = "within", default_value = "2m", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
 }
 

@@ -23,7 +23,7 @@ pub struct Replace {
     #[command(flatten)]
     admin: AdminArgs,
     /// How long to wait. The replacement continues after the command exits.
-    #[arg(long, alias = "within", default_value = "15m", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
 }
 

@@ -213,7 +213,7 @@ pub const CLIENT_QUOTA: &str = "per-client";
 pub const PER_CLIENT: Limit = per_second(500, 500);
 
 /// The demo's gateway configuration. `@UPSTREAM@` stands for the upstream's address. It uses only keys that
-/// older releases accept, for `--upgrade-from`.
+/// the previous release accepts, for `--upgrade-from`.
 pub fn gateway_configuration(tenants: &[TenantLoad], wait: &str) -> String {
     let tenants: String = tenants
         .iter()
@@ -237,9 +237,9 @@ quotas:
 tenants:
 {tenants}routes:
   - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], \
-     scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
+     scopes: [\"orders:read\"], identity_headers: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], \
-     scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, \
+     scopes: [\"reports:read\"], identity_headers: {{{TENANT}: tenant}}}}, \
      quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], \
      scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}

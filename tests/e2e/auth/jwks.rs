@@ -141,8 +141,8 @@ fn concurrent_changes_all_succeed_unless_they_expect_a_revision() {
     };
 
     // when all nodes apply changes concurrently, then conflicting ones are retried automatically
-    assert_eq!(apply_six(10, "/v1/document"), [200; 6]);
-    assert_eq!(apply_six(20, "/v1/document?expected=7"), [200, 409, 409, 409, 409, 409]);
+    assert_eq!(apply_six(10, "/v1/config"), [200; 6]);
+    assert_eq!(apply_six(20, "/v1/config?expected=7"), [200, 409, 409, 409, 409, 409]);
 }
 
 #[test]

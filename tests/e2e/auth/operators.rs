@@ -124,8 +124,8 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     for (line, parts) in lines.iter().zip([
         ["  anna ", "DELETE /v1/operators/bob", ""],
         ["  bob ", "POST /v1/operators name=eve role=owner", "refused: This request requires the role owner"],
-        ["  bob ", "POST /v1/document", ""],
-        ["  vera ", "POST /v1/document/rollback", "refused: This request requires the role operator"],
+        ["  bob ", "POST /v1/config", ""],
+        ["  vera ", "POST /v1/config/rollback", "refused: This request requires the role operator"],
     ]) {
         assert!(parts.iter().all(|part| line.contains(part)), "{parts:?} are missing in {audit}");
     }

@@ -55,7 +55,8 @@ fn an_alert_that_is_rejected_failing_or_accepted_slowly_does_not_block_the_next(
 #[test]
 fn spans_that_the_collector_rejects_are_not_sent_again() {
     let collector = start_receiver("GET /rare", || "400 Bad Request");
-    let settings = format!("traces: {{url: \"http://{}/v1/traces\", share: 100%}}\n", collector.address);
+    let settings =
+        format!("traces: {{url: \"http://{}/v1/traces\", sample_rate: 100%}}\n", collector.address);
     let cluster = Cluster::start_with(1, GATEWAY, &settings);
     for route in ["rare", "many"] {
         cluster.get(0, &format!("/{route}"), None);

@@ -88,28 +88,18 @@ fn incident_reports_a_leader_crash_as_text_html_and_simulation_plan() {
     };
     cluster.wait(watcher, "/v1/events", "firing", has_event(false));
     cluster.start_node(leader);
-    cluster.wait(watcher, "/v1/past", "resolved", has_event(true));
+    cluster.wait(watcher, "/v1/events", "resolved", has_event(true));
 
     // then any node reports it, also with the released flag names
-    let output = ok(&cluster.run(&[
-        "incident",
-        "--from",
-        "10min",
-        "--page",
-        "page.html",
-        "--weather",
-        "weather.yaml",
-    ]));
+    let output =
+        ok(&cluster.run(&["incident", "--from", "10min", "--html", "page.html", "--sim-plan", "plan.yaml"]));
     assert!(output.contains(&format!("{name} is unreachable (")), "{output}");
     let is_successor = |line: &str| line.contains("was elected") && !line.contains(&name);
     assert!(output.lines().any(is_successor), "{output}");
     let written = |file: &str| std::fs::read_to_string(cluster.folder.path().join(file)).expect("written");
     assert!(written("page.html").contains(&format!("{name} is unreachable")));
-    let plan = written("weather.yaml");
-    ok(&cluster.run(&["incident", "--html", "report.html", "--sim-plan", "plan.yaml"]));
-    assert!(
-        written("report.html").contains("<h2>Timeline</h2>") && written("plan.yaml").contains("s kill node-")
-    );
+    let plan = written("plan.yaml");
+    assert!(written("page.html").contains("<h2>Timeline</h2>"));
     // The simulator numbers nodes by when they joined.
     let members = cluster.status(watcher)["members"].as_array().cloned().expect("a list");
     let number = members.iter().position(|member| member["name"] == name.as_str()).expect("a member") + 1;
@@ -119,7 +109,7 @@ fn incident_reports_a_leader_crash_as_text_html_and_simulation_plan() {
 #[test]
 fn slo_alert_counts_the_requests_of_all_nodes() {
     // given a route whose upstream is down
-    let gateway = GATEWAY.replace("{name: dead,", "{name: dead, objectives: {availability: 99.9%},");
+    let gateway = GATEWAY.replace("{name: dead,", "{name: dead, slo: {availability: 99.9%},");
     let cluster = Cluster::start(3, &gateway);
     let token = cluster.token("acme", &[]);
 

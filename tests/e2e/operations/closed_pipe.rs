@@ -42,11 +42,11 @@ fn mock_node() -> SocketAddr {
 fn response_body(request_line: &str) -> String {
     let route = request_line.split_once(" HTTP/").map_or(request_line, |(route, _)| route);
     let body = match route.split('?').next().unwrap_or_default() {
-        "GET /v1/document" => return GATEWAY.to_owned(),
+        "GET /v1/config" => return GATEWAY.to_owned(),
         "GET /v1/status" => json!(Status { role: RaftRole::Leader, quorum: true, ..Status::default() }),
         "GET /readyz/startup" => json!({"status": "ready"}),
         "GET /v1/overview" => json!(Overview::default()),
-        "GET /v1/past" => json!(Events::default()),
+        "GET /v1/events" => json!(Events::default()),
         "GET /v1/upstreams" => json!(Upstreams::default()),
         "GET /v1/versions" => json!(Versions { quorum: true, ..Versions::default() }),
         "GET /v1/requests" => json!(FailedRequests::default()),

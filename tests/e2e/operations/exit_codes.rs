@@ -44,7 +44,7 @@ fn the_exit_code_reports_the_outcome_of_a_command() {
         (1, &here, &other, ""),
         // when it fails, then it says what to do
         (2, &at_node, &["apply", "bad.yaml"], "expected"),
-        (2, &at_node, &["apply", "gateway.yaml", "--expect", "9"], "not 9"),
+        (2, &at_node, &["apply", "gateway.yaml", "--expect-revision", "9"], "not 9"),
         (2, &at_node, &["operator", "remove", "bob"], "`quorumgate operator list` shows all"),
         (2, &at_node, &["cluster", "leave", "node-9"], "start a new node"),
         (2, &here, &["cluster", "status", "--admin", &unused_address], "the node is running"),

@@ -24,7 +24,8 @@ fn a_trace_joins_client_gateway_and_service() {
     // given a service, a collector, and a node with a sample rate of 100 %
     let service = Upstream::responding("{}");
     let collector = Upstream::responding("{}");
-    let settings = format!("traces: {{url: \"http://{}/v1/traces\", share: 100%}}\n", collector.address);
+    let settings =
+        format!("traces: {{url: \"http://{}/v1/traces\", sample_rate: 100%}}\n", collector.address);
     let gateway = GATEWAY.replace("@UPSTREAM@", &service.address.to_string());
     // A repeated request would add spans, so each one outlasts a stall instead.
     let gateway = gateway

@@ -10,7 +10,7 @@ issuers: {main: {issuer: "https://id.example", audiences: api}}
 quotas: {shop: {key: all, limit: 5/s}, pay-all: {key: all, limit: 5/s}}
 flags: {beta: {}}
 routes:
-- {name: shop, match: {path: /shop}, upstream: shop, access: {issuers: main, tell_upstream: {x-user: client}}}
+- {name: shop, match: {path: /shop}, upstream: shop, access: {issuers: main, identity_headers: {x-user: client}}}
 - {name: fallback, match: {path: /}, upstream: shop, access: public}
 - {name: pay-legacy, match: {path: /legacy}, upstream: shop, access: {issuers: main}}
 "#;
@@ -162,8 +162,8 @@ fn every_foreign_reference_needs_a_grant() {
         ("access: public, upstream: shop", "upstreams", "shop"),
         ("access: public, upstream: pay-eu", "upstreams", "pay-eu"),
         (&format!("access: public, {split}"), "upstreams", "shop"),
-        ("access: public, upstream: pay, mirror: {upstream: shop, share: 1%}", "upstreams", "shop"),
-        ("access: public, upstream: pay, permission: {upstream: shop, path: /a}", "upstreams", "shop"),
+        ("access: public, upstream: pay, mirror: {upstream: shop, percentage: 1%}", "upstreams", "shop"),
+        ("access: public, upstream: pay, forward_auth: {upstream: shop, path: /a}", "upstreams", "shop"),
         ("access: public, upstream: pay, quotas: [pay-all, shop]", "quotas", "shop"),
         ("access: public, upstream: pay, flags: beta", "flags", "beta"),
         ("access: {issuers: main}, upstream: pay", "issuers", "main"),
@@ -205,13 +205,13 @@ fn a_further_login_client_needs_its_own_grant() {
 fn a_granted_upstream_keeps_its_identity_headers() {
     let granted = with_grants("upstreams: shop, issuers: main");
     for (keys, expected) in [
-        ("access: {issuers: main, tell_upstream: {x-user: client}}", ""),
+        ("access: {issuers: main, identity_headers: {x-user: client}}", ""),
         ("access: public, headers: {request: {set: {x-team: pay}}}", ""),
-        ("access: {issuers: main, tell_upstream: {cookie: client}}", "\"cookie\""),
-        ("access: {issuers: main, tell_upstream: {x-user: {claim: nickname}}}", "\"x-user\""),
+        ("access: {issuers: main, identity_headers: {cookie: client}}", "\"cookie\""),
+        ("access: {issuers: main, identity_headers: {x-user: {claim: nickname}}}", "\"x-user\""),
         ("access: public, headers: {request: {set: {x-user: boss}}}", "\"x-user\""),
         ("access: public, headers: {request: {add: {x_user: boss}}}", "\"x_user\""),
-        ("access: public, permission: {upstream: pay, path: /a, copy_headers: x-user}", "\"x-user\""),
+        ("access: public, forward_auth: {upstream: pay, path: /a, copy_headers: x-user}", "\"x-user\""),
     ] {
         let after = with_route(&granted, &format!("match: {{path: /pay}}, upstream: shop, {keys}"));
         assert_verdict(&granted, &after, expected);
@@ -392,7 +392,11 @@ fn routes_to_an_owners_credential_keep_their_protections_unless_the_upstream_is_
         ("cost: 2", "cost: 1", "`quotas`"),
         ("pay-chat,", "pay-chat, rewrite: {path: /admin},", "`rewrite`"),
         ("upstream: pay,", "upstream: pay-llm,", "\"pay-open\" uses the credential"),
-        ("upstream: pay,", "upstream: pay, mirror: {upstream: pay-llm, share: 1%},", "\"pay-open\" uses"),
+        (
+            "upstream: pay,",
+            "upstream: pay, mirror: {upstream: pay-llm, percentage: 1%},",
+            "\"pay-open\" uses",
+        ),
         (r#"{endpoints: "http://10.0.0.2:80"}"#, PROVIDER, "\"pay-open\" uses"),
     ] {
         for (grants, expected) in [("quotas: shop", expected), ("quotas: shop, upstreams: pay-llm", "")] {

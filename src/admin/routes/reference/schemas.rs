@@ -37,8 +37,7 @@ impl<'a> Schemas<'a> {
     pub(super) fn new(document: &'a Value) -> Self {
         let mut schemas = Self { named: &document["components"]["schemas"], uses: BTreeMap::new() };
         let operations = entries(&document["paths"]).flat_map(|(_, item)| entries(item));
-        // The reference has no sections for the aliases of operations.
-        for (_, operation) in operations.filter(|(_, operation)| operation["deprecated"] != true) {
+        for (_, operation) in operations {
             for (_, content) in entries(&operation["requestBody"]["content"]) {
                 schemas.count_uses(&content["schema"], true);
             }

@@ -41,32 +41,31 @@ fn an_entry_names_the_target_however_the_request_is_sent() {
     }
 
     // An invalid request has one entry, among the rejected ones.
-    assert_eq!(post("/v1/document?message=invalid", ""), 422);
+    assert_eq!(post("/v1/config?message=invalid", ""), 422);
     let audit = wait_for_audit(&cluster, "422 Unprocessable");
     let entries: Vec<&str> = audit.lines().filter(|line| line.contains("message=invalid")).collect();
     assert!(matches!(entries[..], [entry] if entry.contains("refused: 422")), "{audit}");
 }
 
 #[test]
-fn both_configuration_paths_take_large_yaml_and_audit_changes_but_not_plans() {
+fn large_yaml_is_accepted_and_changes_are_audited_but_not_plans() {
     let cluster = Cluster::start(1, GATEWAY);
     let yaml = GATEWAY.replace("@UPSTREAM@", &cluster.upstream.address.to_string());
     // Larger than the limit for JSON bodies.
     let yaml = format!("{yaml}# {}\n", "x".repeat(100_000));
     let post =
         |target: &str| request(cluster.nodes[0].admin, "POST", target, &[], &yaml).expect("the node runs");
-    for path in ["/v1/config", "/v1/document"] {
-        assert_eq!(post(&format!("{path}?dry_run=true")).json()["changes"], json!([]));
-        assert_eq!(post(&format!("{path}?message=applied")).json()["unconfirmed"], json!([]));
-        let rollback = format!("{path}/rollback?revision=1&dry_run=true");
-        assert_eq!(
-            request(cluster.nodes[0].admin, "POST", &rollback, &[], "").expect("the node runs").status,
-            200
-        );
-        let audit = wait_for_audit(&cluster, &format!("POST {path}?message=applied"));
-        assert!(!audit.contains("dry_run"), "{audit}");
-    }
-    assert_eq!(cluster.admin(0, "/v1/config").body, cluster.admin(0, "/v1/document").body);
+
+    assert_eq!(post("/v1/config?dry_run=true").json()["changes"], json!([]));
+    assert_eq!(post("/v1/config?message=applied").json()["unconfirmed"], json!([]));
+    let rollback = "/v1/config/rollback?revision=1&dry_run=true";
+    assert_eq!(
+        request(cluster.nodes[0].admin, "POST", rollback, &[], "").expect("the node runs").status,
+        200
+    );
+
+    let audit = wait_for_audit(&cluster, "POST /v1/config?message=applied");
+    assert!(!audit.contains("dry_run"), "{audit}");
 }
 
 #[test]
@@ -85,7 +84,7 @@ fn a_write_that_matches_no_operation_is_recorded_as_rejected() {
 #[test]
 fn an_oversized_body_is_rejected_before_it_is_sent() {
     let cluster = Cluster::start(1, GATEWAY);
-    for (path, bytes) in [("/v1/config", 17 << 20), ("/v1/document", 17 << 20), ("/v1/keys", 1 << 20)] {
+    for (path, bytes) in [("/v1/config", 17 << 20), ("/v1/keys", 1 << 20)] {
         assert_eq!(
             send(&cluster, &format!("POST {path} HTTP/1.1\r\ncontent-length: {bytes}"), ""),
             "HTTP/1.1 413"

@@ -11,13 +11,13 @@ fn a_revision_without_yaml_is_shown_as_a_file_that_applies_and_as_json() {
     // given a revision that was sent in canonical form
     let cluster = Cluster::start(1, GATEWAY);
     let admin = cluster.nodes[0].admin;
-    let get = |accept| request(admin, "GET", "/v1/document", &[("accept", accept)], "").expect("it runs");
+    let get = |accept| request(admin, "GET", "/v1/config", &[("accept", accept)], "").expect("it runs");
     let mut document = get("application/json").json()["document"].take();
     document["routes"][0]["priority"] = json!(7);
     let written = [("content-type", ConfigSource::MEDIA_TYPE)];
     let post = |text| {
         let body = json!({"document": document, "text": text}).to_string();
-        request(admin, "POST", "/v1/document", &written, &body).expect("it runs").status
+        request(admin, "POST", "/v1/config", &written, &body).expect("it runs").status
     };
     assert_eq!(post(Some(get("*/*").body)), 422, "the YAML of another configuration");
     assert_eq!(post(None), 200);
