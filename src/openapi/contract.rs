@@ -26,7 +26,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::contract::{Contract, Tolerance};
-use config::protocol::Feature;
 use http::{Method, header};
 use message::named_values;
 use message::received::Received;
@@ -158,16 +157,9 @@ impl CompiledContract {
 
         let paths = path_tree(&operations, |_| None);
         let schemas = SchemaSet::compile(schemas, findings)?;
-        let since_protocol = if findings.needs_extended_syntax {
-            Feature::ExtendedContractSyntax.since()
-        } else if findings.is_lenient {
-            Feature::LenientContracts.since()
-        } else {
-            0
-        };
         Some(Self {
             text,
-            since_protocol,
+            since_protocol: 0,
             base: api.base(),
             schemes: api.schemes(),
             operations,

@@ -81,10 +81,8 @@ pub struct Findings {
     pub errors: Vec<Finding>,
     /// Mostly the parts of the document that requests are not validated against.
     pub warnings: Vec<Finding>,
-    /// Whether the document has something that nodes before protocol 7 reject.
+    /// Whether a warning is about a mistake in the document, such as a misspelled reference.
     pub is_lenient: bool,
-    /// Whether it has something that nodes before protocol 9 reject.
-    pub needs_extended_syntax: bool,
 }
 
 impl Findings {

@@ -114,7 +114,6 @@ impl<'d> Api<'d> {
             }
             return api;
         }
-        findings.is_lenient |= version == ["3", "2"];
 
         for (path, item) in findings.entries(root.get("paths")) {
             if path.starts_with("x-") {
@@ -146,7 +145,6 @@ impl<'d> Api<'d> {
         }
 
         for (key, at) in findings.entries(Some(item.clone())) {
-            findings.is_lenient |= matches!(key, "query" | "additionalOperations");
             if METHODS.contains(&key) {
                 let operation = self.operation(root, path, item, key, at, findings);
                 self.operations.push(operation);

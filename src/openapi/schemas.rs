@@ -217,7 +217,6 @@ impl<'a, 'd> Schemas<'a, 'd> {
 
     fn schema(&mut self, at: &Located<'d>, outer: &Context<'d>, findings: &mut Findings) -> Value {
         if !at.value.is_object() {
-            findings.is_lenient |= !at.value.is_boolean();
             if let Some(accepts_all) = assertions::boolean(at.value) {
                 return accepts_all.into();
             }
@@ -270,7 +269,6 @@ impl<'a, 'd> Schemas<'a, 'd> {
                 "oneOf" if skipped.contains_key("discriminator") => "anyOf",
                 keyword => keyword,
             };
-            findings.is_lenient |= written == "items" && value.is_array();
             match (keyword, self.keyword(keyword, &at.child(written, value), &context, findings)) {
                 ("allOf" | "dependencies", Some(Value::Array(parts))) => {
                     parts.into_iter().for_each(|part| add_to_all_of(&mut schema, part));
@@ -281,7 +279,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
         }
 
         unchecked::mark(&mut schema, skipped);
-        findings.is_lenient |= assertions::convert_boolean_bounds(&mut schema) && !self.api.is_3_0;
+        assertions::convert_boolean_bounds(&mut schema);
         let is_nullable = assertions::boolean(&at.value["nullable"]) == Some(true);
         let mut schema = if is_nullable { with_null(schema) } else { schema.into() };
         if let (Purpose::RequestComparison { .. }, Some(default)) = (self.purpose, at.get("default")) {
@@ -366,13 +364,10 @@ impl<'a, 'd> Schemas<'a, 'd> {
                 self.purpose,
                 Purpose::Validation | Purpose::RequestComparison { tolerates_read_only: true }
             );
-        let was_lenient = findings.is_lenient;
         let schema = if is_possible { self.schema(at, &Context::default(), findings) } else { false.into() };
         if !is_read_only {
             return schema;
         }
-        // Older nodes do not read this schema.
-        findings.is_lenient = was_lenient;
         json!({"readOnly": true, "allOf": [schema]})
     }
 
@@ -391,10 +386,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
 
     fn pattern(&mut self, text: &'d str, at: &Located<'d>, findings: &mut Findings) -> Option<String> {
         let normal = self.patterns.entry(text).or_insert_with(|| {
-            let normal = Some(pattern::normalize(text)).filter(|normal| Matcher::new(normal).is_some());
-            findings.is_lenient |=
-                normal.as_ref().is_some_and(|normal| normal != text && Matcher::new(text).is_none());
-            normal
+            Some(pattern::normalize(text)).filter(|normal| Matcher::new(normal).is_some())
         });
         if normal.is_none() && needs_backtracking(text) {
             findings.is_lenient |= !at.value.is_string();
@@ -477,7 +469,6 @@ fn assertion(
 ) -> Option<Value> {
     match assertions::read(keyword, at.value) {
         Ok(mut value) => {
-            findings.is_lenient |= value != *at.value;
             if keyword == "required" {
                 value = strings(&value).filter(|name| !read_only.contains(name)).collect();
             }

@@ -30,7 +30,6 @@ impl<'d> Body<'d> {
                     quote(key)
                 );
                 findings.tolerated(&at.pointer, message);
-                findings.needs_extended_syntax = true;
             }
         }
 

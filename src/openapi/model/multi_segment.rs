@@ -30,7 +30,6 @@ impl<'d> Api<'d> {
                 template::is_marked(placeholder) || parameter.is_some_and(|it| it.is_multi_segment);
 
             let inline = template::inline_resource_name(placeholder);
-            findings.needs_extended_syntax |= inline.is_some();
             let name = inline.or_else(|| self.resource_name(pattern?, is_marked));
             if name.as_ref().map_or(is_marked, |it| it.spanning_wildcard().is_some()) {
                 spanning.push(position);

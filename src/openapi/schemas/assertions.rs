@@ -93,18 +93,14 @@ fn types(value: &Value) -> Option<Value> {
     Some(if value.is_string() { value.clone() } else { names })
 }
 
-/// Turns `minimum: 0` with `exclusiveMinimum: true` into `exclusiveMinimum: 0`. Returns whether there was
-/// such a flag.
-pub(super) fn convert_boolean_bounds(schema: &mut Map<String, Value>) -> bool {
-    let mut has_flag = false;
+/// Turns `minimum: 0` with `exclusiveMinimum: true` into `exclusiveMinimum: 0`.
+pub(super) fn convert_boolean_bounds(schema: &mut Map<String, Value>) {
     for (exclusive, inclusive) in [("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")] {
         if let Some(is_exclusive) = schema.get(exclusive).and_then(Value::as_bool) {
-            has_flag = true;
             schema.remove(exclusive);
             if is_exclusive && let Some(bound) = schema.remove(inclusive) {
                 schema.insert(exclusive.to_owned(), bound);
             }
         }
     }
-    has_flag
 }

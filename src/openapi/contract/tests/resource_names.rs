@@ -154,9 +154,3 @@ fn a_pattern_that_requires_no_slash_matches_one_segment() {
         assert_eq!([outcome(&contract, "/ab"), outcome(&contract, "/a/b")], ["get ab", "404"], "{pattern}");
     }
 }
-
-#[test]
-fn only_a_resource_name_inside_the_path_needs_protocol_9() {
-    let since = |path, patterns| compile(&document(&[("get", path, patterns)]).to_string()).since_protocol;
-    assert_eq!([since("/{name}", &["a/[^/]+"]), since("/{name=a/*}", &[])], [0, 9]);
-}

@@ -164,16 +164,6 @@ fn any_other_keyword_is_reported_and_rejects_nothing() {
 }
 
 #[test]
-fn only_documents_that_older_nodes_reject_need_a_newer_protocol() {
-    assert_eq!(compile(ORDERS).since_protocol, 0);
-    for (from, to) in
-        [("3.0.3", "3.1.0"), ("3.0.3", "3.2.0"), ("(?!x)", r"[\w-.]"), ("minimum: 0", "oneOf: []")]
-    {
-        assert_eq!(compile(&ORDERS.replace(from, to)).since_protocol, 7, "{to}");
-    }
-}
-
-#[test]
 fn a_stray_key_under_content_is_ignored_with_a_warning() {
     let json = request("POST /a", &[("content-type", "application/json")]);
     for (content, is_validated) in [
@@ -185,7 +175,7 @@ fn a_stray_key_under_content_is_ignored_with_a_warning() {
         let contract = contract.expect("it compiles");
 
         assert!(findings.warnings[0].message.contains("expected a media type"), "{findings:?}");
-        assert_eq!(contract.since_protocol, 9);
+        assert!(findings.is_lenient);
         let check = contract.operations()[0].body_check(&json).expect("JSON is accepted");
         assert_eq!(check.is_some(), is_validated, "{content}");
     }
