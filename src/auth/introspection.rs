@@ -39,7 +39,7 @@ impl RejectedTokens {
     }
 }
 
-/// The result while the provider is unavailable: the cached one, as long as the issuer's `stale_for` allows.
+/// The result while the provider is unavailable: the cached one, as long as the issuer's `stale_if_error` allows.
 pub(super) fn stale_result(cached: Option<Verified>, now: UnixMs) -> Result<Verified, AuthError> {
     let cached = cached.ok_or(AuthError::ProviderUnavailable)?;
     let answered = cached

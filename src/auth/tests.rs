@@ -503,7 +503,7 @@ issuers:
     issuer: https://id.example
     audiences: [api]
     introspection: {url: \"https://id.example/request\", client_id: gateway, client_secret: {file: s}, \
-      stale_for: 1min}
+      stale_if_error: 1min}
 routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
 ";
         let document = config::gateway::parse(text).expect("a good configuration").value;
@@ -602,7 +602,7 @@ async fn concurrent_requests_share_one_introspection_and_its_result_is_cached() 
 
 #[tokio::test(start_paused = true)]
 async fn a_stale_result_is_served_for_stale_for_while_the_provider_is_down() {
-    // given a cached token, and a `stale_for` of one minute
+    // given a cached token, and a `stale_if_error` of one minute
     let auth = Introspecting::start().await;
     assert!(auth.request("an-opaque-token").await.is_ok());
     auth.respond(None);

@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::QuotaName;
-use config::protocol::{Feature, ProtocolVersion};
 use draw_reports::DrawReports;
 use key_state::KeyState;
 use local_share_lifecycle::LocalShares;
@@ -103,16 +102,8 @@ pub struct LeaseClient {
     reports: DrawReports,
     /// Keys whose leases are reported with the next draws.
     leases_to_report_with_draws: BTreeSet<Key>,
-    /// Whether the cluster's protocol has draws.
-    may_draw: bool,
     session: Session,
     rate_shares: HeldRateShares,
-    /// Whether the cluster's protocol has rate shares.
-    may_use_rate_shares: bool,
-    /// Whether the leader queues several batches of a session.
-    may_pipeline: bool,
-    /// Whether the leader tops up the leases of keys that are over their limit.
-    may_top_up: bool,
     ticks: Ticks,
     keys: BTreeMap<Key, KeyState>,
     counts: BTreeMap<QuotaName, Arc<Counts>>,
@@ -145,12 +136,8 @@ impl LeaseClient {
             draws,
             reports: DrawReports::default(),
             leases_to_report_with_draws: BTreeSet::new(),
-            may_draw: false,
             session: Session::new(now, nonce),
             rate_shares: HeldRateShares::default(),
-            may_use_rate_shares: false,
-            may_pipeline: false,
-            may_top_up: false,
             ticks: Ticks::default(),
             keys: BTreeMap::new(),
             counts: BTreeMap::new(),
@@ -239,10 +226,6 @@ impl LeaseClient {
             // it is gone.
             now.plus(wait.max(default_wait)).max(self.local_shares.failover_deadline(silent_since, now))
         };
-
-        // A request that arrives before draws are permitted never draws: the switch to protocol 9, which
-        // enables draws, may replace its key while it waits.
-        let payment = if self.draws.is_permitted(now) { payment } else { Payment::WithoutDraws };
 
         self.update_waiter_counts(&charges, |waiter_count| waiter_count + 1);
         let waiter = Waiter {
@@ -352,14 +335,6 @@ impl LeaseClient {
             state.on_limit_changed();
             self.dirty.insert(*key);
         }
-    }
-
-    /// Sets the cluster's protocol.
-    pub fn set_protocol(&mut self, protocol: u16) {
-        self.may_draw = protocol.supports(Feature::Draws);
-        self.may_use_rate_shares = protocol.supports(Feature::RateShares);
-        self.may_pipeline = protocol.supports(Feature::Pipelining);
-        self.may_top_up = protocol.supports(Feature::OverLimitKeys);
     }
 
     /// Sets until when the view's limits are known to be effective.

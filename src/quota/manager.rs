@@ -16,21 +16,18 @@ mod wait;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU16, AtomicU64};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::ids::{QuotaName, TenantId};
 use config::node::Limits;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Limit;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
-use state::allowance::allowance;
 use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, SessionId};
-use state::key::KeyScheme;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::limits::EffectiveLimits;
 use state::outage::Outage;
@@ -102,10 +99,6 @@ struct Shared {
     draws: SharedDraws,
     /// The limits that the actor has applied to draws and rate shares.
     limits: ArcSwap<EffectiveLimits>,
-    /// The protocol that determines [`QuotaManager::key_scheme`].
-    key_protocol: AtomicU16,
-    /// When the key scheme last changed, or 0.
-    rekeyed_at_ns: AtomicU64,
     /// Since when the ledger has not responded, or 0 if no request is outstanding.
     silent_since_ns: AtomicU64,
     batches_sent: AtomicU64,
@@ -125,17 +118,6 @@ impl Shared {
     fn counts_of<'q>(&self, quota: &'q QuotaRule) -> &'q Arc<Counts> {
         let by_name = || Arc::clone(self.counts.pin().get_or_insert_with(quota.name.clone(), Arc::default));
         quota.counts.0.get_or_init(by_name)
-    }
-
-    /// Switches to the key scheme of the cluster protocol, and returns it.
-    fn follow_protocol(&self) -> KeyScheme {
-        let protocol = self.views.borrow().protocol;
-        let current = || KeyScheme::of(self.key_protocol.load(Acquire));
-        if current() < KeyScheme::of(protocol) {
-            self.rekeyed_at_ns.fetch_max(self.world.clock.boot().0, Release);
-            self.key_protocol.fetch_max(protocol, Release);
-        }
-        current()
     }
 }
 
@@ -176,9 +158,7 @@ impl QuotaManager {
             entries: papaya::HashMap::default(),
             counts: papaya::HashMap::default(),
             draws: Draws::shared(bounds.keys_max),
-            rekeyed_at_ns: AtomicU64::new(0),
             limits: ArcSwap::default(),
-            key_protocol: AtomicU16::new(0),
             silent_since_ns: AtomicU64::new(0),
             batches_sent: AtomicU64::new(0),
             pushed: AtomicU64::new(0),
@@ -202,12 +182,6 @@ impl QuotaManager {
             self.shared.actor.store(Some(Arc::new(actor.clone())));
             Ok(actor.get_cell())
         })
-    }
-
-    /// How the keys of charges must be computed. It never reverts to an older scheme.
-    pub fn key_scheme(&self) -> KeyScheme {
-        let scheme = KeyScheme::of(self.shared.key_protocol.load(Acquire));
-        if scheme == KeyScheme::NEWEST { scheme } else { self.shared.follow_protocol() }
     }
 
     /// Charges one request on all its keys, or on none. If leases have the tokens, this takes a few atomic
@@ -299,17 +273,9 @@ impl QuotaManager {
         }
     }
 
-    /// The largest cost that can ever be admitted on a charge's key: its burst, without the allowances of
-    /// older protocols.
+    /// The largest cost that can ever be admitted on a charge's key: its burst.
     pub fn cost_max(&self, charge: &Charge) -> u64 {
-        let view = self.shared.views.borrow();
-        let limit = limit_in(&view, charge);
-        if view.protocol.supports(Feature::Draws) {
-            return limit.burst;
-        }
-
-        let nodes = view.members.len().max(1) as u64;
-        limit.burst.saturating_sub(allowance(&limit).map_or(0, |part| part.burst * nodes))
+        limit_in(&self.shared.views.borrow(), charge).burst
     }
 
     /// Counters for status and metrics.
@@ -335,12 +301,12 @@ impl QuotaManager {
         }
     }
 
-    /// How full `limits.keys_max` is.
+    /// How full `limits.quota_keys_max` is.
     pub fn key_usage(&self) -> capacity::Usage {
         self.shared.keys.lock().usage()
     }
 
-    /// How full `limits.waiters_max` is.
+    /// How full `limits.quota_waiters_max` is.
     pub fn waiter_usage(&self) -> capacity::Usage {
         self.shared.waiters.usage()
     }

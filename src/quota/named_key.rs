@@ -109,8 +109,6 @@ impl KeyResolver {
 
     /// Computes the key that a route would charge for a request with the values in `entries`.
     ///
-    /// - `scheme`: see [`QuotaManager::key_scheme`](super::QuotaManager::key_scheme).
-    ///
     /// # Errors
     /// An entry is missing, surplus, repeated or invalid.
     pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], scheme: KeyScheme) -> Result<NamedKey<'a>, KeyError> {
@@ -152,17 +150,14 @@ impl KeyResolver {
         };
 
         // An origin is the kind of a client's credential, or its issuer. It separates clients of the same
-        // name, if the cluster's protocol supports that.
+        // name.
         let mut origin = None;
         if let Some(origins) = &self.origins {
             let name = match single_value(entries, |name| name == ORIGIN)? {
                 Some(name) => name,
                 None => origins.infer(values.route)?,
             };
-            let parsed = origins.parse(name)?;
-            if scheme.has_origins() {
-                key = parsed.qualify(key, quota);
-            }
+            key = origins.parse(name)?.qualify(key, quota);
             origin = Some(name);
         }
 

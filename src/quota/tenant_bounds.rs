@@ -1,5 +1,5 @@
-//! Per-tenant bounds on this node's quota keys (`limits.keys_max`) and waiting requests
-//! (`limits.waiters_max`).
+//! Per-tenant bounds on this node's quota keys (`limits.quota_keys_max`) and waiting requests
+//! (`limits.quota_waiters_max`).
 
 use std::sync::Arc;
 

@@ -2,10 +2,8 @@
 
 use config::amount::BadAmount;
 use config::ids::QuotaName;
-use config::protocol::Feature;
 use http::HeaderName;
 use quota::named_key::KeyError;
-use state::UPGRADE_ALL;
 
 use super::{ProblemType, Rejection};
 
@@ -33,11 +31,6 @@ pub enum CallError {
     Protobuf(#[from] prost::DecodeError),
     #[error("The proxy must send exactly one valid {0} header.")]
     ForwardedHeader(HeaderName),
-    #[error(
-        "Reporting a cost to a calendar quota requires cluster protocol {protocol}: {UPGRADE_ALL}.",
-        protocol = Feature::Billing.since()
-    )]
-    OldProtocol,
     /// A complete sentence.
     #[error("{0}")]
     Invalid(&'static str),

@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use auth::Identity;
-use config::ids::TenantId;
 use message::rejection::Rejection;
 use quota::QuotaStatuses;
 use router::policy::challenge::Challenge;
@@ -42,8 +40,7 @@ pub(super) async fn authenticate(
         Err(pending) => return Box::pin(complete_authentication(gateway, pending, exchange)).await,
     };
 
-    exchange.identity =
-        authenticated.identity().map(|identity| for_monitoring(gateway, Arc::clone(identity)));
+    exchange.identity = authenticated.identity().cloned();
     exchange.step("authenticate");
     Ok(authenticated)
 }
@@ -61,7 +58,7 @@ async fn complete_authentication(
     let result =
         pending.complete(&gateway.services, &gateway.metered_bodies, &mut exchange.cookies, &mut seen).await;
     exchange.is_identity_rejected = result.is_err();
-    exchange.identity = seen.holder.map(|identity| for_monitoring(gateway, identity));
+    exchange.identity = seen.holder;
     if seen.ignored > 0
         && let Some(route) = exchange.route()
     {
@@ -80,17 +77,6 @@ async fn complete_authentication(
     Ok(authenticated)
 }
 
-/// The identity to record in the exchange. Monitoring reports go to the other nodes, which cannot decode an
-/// extended tenant ID before protocol 4, so such a tenant is left out until then.
-pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<Identity> {
-    // Quota keys have origins from protocol 4 on.
-    let supports_extended_ids = gateway.services.quotas.key_scheme().has_origins();
-    if !supports_extended_ids && identity.tenant.as_ref().is_some_and(TenantId::is_extended) {
-        return Arc::new(Identity { tenant: None, ..Identity::clone(&identity) });
-    }
-    identity
-}
-
 /// Applies the route's contract, its expressions, its meter, which computes the worst-case cost, and its
 /// `request_buffering`. Each may read the body.
 pub(super) async fn inspect(
@@ -104,8 +90,7 @@ pub(super) async fn inspect(
         Validated::check(&gateway.services, authenticated, &gateway.metered_bodies, &mut exchange.validation)
             .await?;
     if exchange.validation.is_some() {
-        exchange.identity =
-            validated.identity().map(|identity| for_monitoring(gateway, Arc::clone(identity)));
+        exchange.identity = validated.identity().cloned();
         exchange.step("validate");
     }
 

@@ -46,7 +46,6 @@ pub(super) fn respond(
         headers: received.headers(),
         address: received.address(),
         identity: admitted.identity().map(AsRef::as_ref),
-        scheme: services.quotas.key_scheme(),
         model: None,
     };
     let periods = PeriodFilter::of_query(received.query())?;

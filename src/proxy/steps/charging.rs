@@ -292,8 +292,7 @@ impl Charging<'_> {
 
     fn key_source<'s>(&'s self, headers: &'s http::HeaderMap) -> KeySource<'s> {
         let identity = self.auth.identity;
-        let scheme = self.services.quotas.key_scheme();
-        KeySource { headers, address: self.received.address(), identity, scheme, model: self.model() }
+        KeySource { headers, address: self.received.address(), identity, model: self.model() }
     }
 
     #[inline]

@@ -250,10 +250,10 @@ impl Records {
         let within_ns = ns(self.within);
         let keep_ns = ns(self.keep);
 
-        // First the legacy key, which nodes of protocol 3 use and several callers may share.
-        let begin = IdempotencyChange::BeginLegacy { key: legacy.key, payload, attempt, within_ns, keep_ns };
-        let legacy_conflict = match self.begin(legacy.key, begin, legacy.allows_replay).await? {
-            IdempotencyStatus::Claimed | IdempotencyStatus::Accepted => None,
+        // First look up the legacy key, which several callers may share. This claims nothing.
+        let lookup = IdempotencyChange::BeginLegacy { key: legacy.key, payload, attempt, within_ns, keep_ns };
+        let legacy_conflict = match self.store.propose(&self.origin.owner, lookup).await? {
+            IdempotencyStatus::Accepted => None,
             status if legacy.allows_replay => return Ok(status),
             // The record may be another caller's. With another payload, this request is not a retry of it.
             IdempotencyStatus::PayloadMismatch => None,
@@ -261,8 +261,8 @@ impl Records {
             status => Some(status),
         };
 
-        // Then the key of protocols 4 to 11. Its result says whether the cluster has switched from them,
-        // which this node may not have seen yet.
+        // Then the key of protocol 11. Its result says whether the cluster has switched to protocol 12, which
+        // this node may not have seen yet.
         let previous = &keys.previous;
         let begin = IdempotencyChange::BeginOwned {
             key: previous.key,

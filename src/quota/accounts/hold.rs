@@ -120,11 +120,6 @@ impl AccountHold {
         self.ticket().is_overage()
     }
 
-    /// False while the cluster's protocol counts every loss against the limit.
-    pub fn can_waive(&self) -> bool {
-        self.shared.state.lock().holder.accounts().has_waivers()
-    }
-
     /// Books the cost to the period that admitted the request, and returns the rest of the reservation.
     pub fn settle(mut self, cost: Settlement<'_>) {
         self.finish(Some(cost));

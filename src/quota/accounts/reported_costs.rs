@@ -4,24 +4,12 @@
 use std::slice;
 
 use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
 use state::accounts::Label;
 use state::holder::{Charge, RejectionReason, Request, Status};
 
 use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
 
 impl AccountManager {
-    /// Under an older protocol, the ledger would book a cost in an exhausted account as shadow overage, which
-    /// is not billed.
-    pub fn accepts_reported_costs(&self) -> bool {
-        self.shared.ledger.protocol().supports(Feature::Billing)
-    }
-
-    /// Whether the ledger bills the part of a cost that exceeds a quota to that quota's credit.
-    pub fn divides_costs(&self) -> bool {
-        self.shared.ledger.protocol().supports(Feature::CreditPledges)
-    }
-
     /// Opens an empty reservation in a charge's own account, even if it is exhausted. Also returns what the
     /// account has left. Never waits.
     ///

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
-use config::protocol::Feature;
 use parking_lot::Mutex;
 use state::State;
 use state::accounts::{AccountCommand, Accounts, AccountsChange, CalendarChange, UsageRow};
@@ -100,7 +99,7 @@ impl TestLedger {
         let founder =
             Member { name: NodeName::parse("n1").expect("a valid name"), address: "n1:1".to_owned() };
         ledger.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new(secret), founder });
-        ledger.apply(&Command::SetProtocol(Feature::Waivers.since()));
+        ledger.apply(&Command::SetProtocol(state::PROTOCOL_MAX));
         let json = serde_json::to_string(configuration).expect("plain data").into();
         ledger.commit(Some(ConfigChange { json, expected: None, request_id: 1, note: None }), Vec::new());
 

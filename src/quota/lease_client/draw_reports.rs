@@ -129,7 +129,7 @@ impl LeaseClient {
 
     /// A cluster without rate limits writes no reports to its log.
     fn wants_permit(&self) -> bool {
-        self.may_draw && !self.draining && !self.limits.is_empty()
+        !self.draining && !self.limits.is_empty()
     }
 
     /// When [`LeaseClient::report_draws`] has work to do.

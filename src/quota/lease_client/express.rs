@@ -30,7 +30,7 @@ const JOIN_GAPS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(2), Dura
 impl LeaseClient {
     /// Offers a key to the next express batch, if a request waits for its item here or at another node.
     pub(super) fn expedite(&mut self, key: Key) {
-        if self.may_pipeline && self.keys.get(&key).is_some_and(|it| !it.queue.is_empty() || it.recalled) {
+        if self.keys.get(&key).is_some_and(|it| !it.queue.is_empty() || it.recalled) {
             self.express.insert(key);
         }
     }

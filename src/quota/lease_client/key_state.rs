@@ -108,8 +108,6 @@ pub struct KeyState {
     has_refund: bool,
     /// The last reply said that leased tokens block the refill, and this node has not reacted yet.
     blocks_refill: bool,
-    /// Whether the cluster's protocol has draws.
-    pub(crate) may_draw: bool,
     /// Draws have not sufficed since the key was last idle.
     outgrows_draws: bool,
     /// Batches for which requests have waited since `waits_since`.
@@ -160,7 +158,6 @@ impl KeyState {
             has_requested: false,
             has_refund: false,
             blocks_refill: false,
-            may_draw: false,
             outgrows_draws: false,
             waits: 0,
             waits_since: now,
@@ -358,8 +355,8 @@ impl KeyState {
 
     /// Whether the node leases tokens for requests that have not arrived yet.
     fn prefetches(&self) -> bool {
-        // Draws cannot pay in these cases, so each request would wait without a lease.
-        if !self.may_draw || self.has_late_costs {
+        // Draws cannot pay late costs, so each request would wait without a lease.
+        if self.has_late_costs {
             return true;
         }
 
@@ -387,7 +384,7 @@ impl KeyState {
             return true;
         }
         let is_used_up = !self.plenty && !self.has_late_costs && self.entry.cell.free() == 0;
-        is_used_up && self.may_draw && draw_size(&self.entry.limit(), 1) > 0
+        is_used_up && draw_size(&self.entry.limit(), 1) > 0
     }
 
     /// Makes the key's spends due, because a log entry is about to be written anyway.

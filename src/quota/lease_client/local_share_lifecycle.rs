@@ -130,12 +130,6 @@ impl LeaseClient {
         self.local_shares.rate_limits = rate_limits;
     }
 
-    /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under
-    /// the old one.
-    pub fn set_rekeyed_at(&mut self, at: BootNs) {
-        self.local_shares.from = self.local_shares.from.max(at);
-    }
-
     /// Continues the local shares of the previous process. Must precede the first request.
     pub fn restore_local_shares(&mut self, saved: SavedShares) {
         self.local_shares.saved = saved;

@@ -40,7 +40,7 @@ impl LeaseClient {
         let Some(state) = self.keys.get_mut(&key) else { return };
         let entry = &state.entry;
 
-        let is_enabled = self.may_top_up && self.session.cycle.is_leader_near() && !state.has_late_costs;
+        let is_enabled = self.session.cycle.is_leader_near() && !state.has_late_costs;
         let level = if is_enabled { recovery_level(&entry.limit(), self.gateways) } else { None };
         entry.over_limit.set_recovery_level(level);
 

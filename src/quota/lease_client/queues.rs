@@ -214,7 +214,7 @@ impl LeaseClient {
                 // The ledger sets tokens aside for draws, so it needs their report to know what is left.
                 self.draws.lock(charge.key).report_now(charge.key);
                 self.dirty.insert(charge.key);
-                if self.may_pipeline && state.queue.len() == 1 {
+                if state.queue.len() == 1 {
                     self.express.insert(charge.key);
                 }
             } else if !lacks_tokens && state.queue.remove(&id) {

@@ -286,7 +286,7 @@ impl LeaseClient {
         drop(draws);
         // The waiting requests are about to spend this grant. A slow key reports that with the next draws,
         // which saves a log entry.
-        if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
+        if granted.grant > 0 && state.reports_with_draws() {
             self.leases_to_report_with_draws.insert(key);
         }
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use config::ids::TenantId;
@@ -187,8 +187,6 @@ impl State {
         let view = Arc::clone(&self.shared.views.borrow());
         let replica = Arc::clone(&self.replicas.borrow());
 
-        self.lease_client.set_protocol(view.protocol);
-        self.lease_client.set_rekeyed_at(BootNs(self.shared.rekeyed_at_ns.load(Acquire)));
         self.lease_client.set_outage(now, self.shared.ledger.outage(now));
         if let Some(configuration) = &view.configuration {
             self.lease_client.set_outage_rate_limits(configuration.outage_rate_limits());
@@ -241,8 +239,6 @@ impl State {
     }
 
     fn on_view(&mut self, view: &View, now: BootNs) {
-        self.shared.follow_protocol();
-
         let quotas = view.configuration.iter().flat_map(|configuration| &configuration.quotas);
         let limit_ids: BTreeSet<_> = quotas.map(limit_id).collect();
         self.lease_client.on_view(now, &limit_ids, view.members.len());
@@ -401,13 +397,12 @@ async fn feed_replicas(myself: ActorRef<Msg>, mut replicas: watch::Receiver<Arc<
     }
 }
 
-/// The actor gets only the views that change quotas, tenants, members, the leader or the protocol.
+/// The actor gets only the views that change quotas, tenants, members or the leader.
 async fn feed_views(myself: ActorRef<Msg>, mut views: watch::Receiver<Arc<View>>) {
     let mut last_sent = None;
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        let summary =
-            Some((view.revision, view.tenants.changed_at(), view.members.len(), view.leader, view.protocol));
+        let summary = Some((view.revision, view.tenants.changed_at(), view.members.len(), view.leader));
         if last_sent != summary {
             last_sent = summary;
             if myself.cast(Msg::ViewChanged(view)).is_err() {

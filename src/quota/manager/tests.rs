@@ -1,7 +1,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use config::protocol::Feature;
 use config::quota::{Limit, OnQuorumLoss};
 use futures_util::FutureExt;
 use ractor::ActorProcessingErr;
@@ -202,7 +201,6 @@ const LARGE: Limit = Limit { tokens: 64, per_ns: 1_000_000_000, burst: 64 };
 /// A node that may draw under the limit [`LARGE`].
 async fn drawing_fixture() -> Fixture {
     let fixture = fixture(LARGE).await;
-    fixture.views.send_modify(|view| Arc::make_mut(view).protocol = Feature::Draws.since());
     tokio::time::sleep(Duration::from_secs(10)).await;
     fixture
 }

@@ -148,9 +148,6 @@ impl QuotaKey {
         match (self.inputs, request.identity) {
             (KeyInputs::Constant(key), _) => key,
             (KeyInputs::Identity { expression }, Some(identity)) => {
-                // The key differs between the schemes with and without origins, so each has its own cache
-                // entry.
-                let expression = expression ^ u64::from(request.scheme.has_origins());
                 identity.quota_keys.get_or_compute(expression, || self.compute(request))
             }
             _ => self.compute(request),
@@ -241,16 +238,14 @@ impl QuotaKey {
         let key = if self.has_authenticated_header && self.values.is_empty() {
             unshared_key_in(self.limit, &self.secret, &self.quota, &values)
         } else {
-            key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)
+            key_in(self.limit, &self.secret, &self.quota, &values, KeyScheme::NEWEST)
         };
 
         // Clients of the same name, such as an API key and a token's subject, get separate keys by the origin
-        // of their credential. `scheme` is the cluster's version of the key computation, and the oldest one
-        // does not separate them.
-        let separates_credentials = request.scheme.has_origins();
+        // of their credential.
         match identity {
-            Some(identity) if separates_credentials => credential_origin(identity).qualify(key, &self.quota),
-            _ => key,
+            Some(identity) => credential_origin(identity).qualify(key, &self.quota),
+            None => key,
         }
     }
 }
@@ -263,8 +258,6 @@ pub struct KeySource<'r> {
     pub address: IpAddr,
     /// `None` before authentication, and on public routes.
     pub identity: Option<&'r Identity>,
-    /// The version of the key computation; see [`QuotaManager::key_scheme`](quota::QuotaManager::key_scheme).
-    pub scheme: KeyScheme,
     /// The name of an entry of `models`.
     pub model: Option<&'r str>,
 }

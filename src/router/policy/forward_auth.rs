@@ -102,7 +102,7 @@ pub struct ForwardAuthRule {
 }
 
 impl ForwardAuthRule {
-    /// - `upstream`: the one that `permission` names.
+    /// - `upstream`: the one that `forward_auth` names.
     ///
     /// # Errors
     /// If the path or a header name is invalid.

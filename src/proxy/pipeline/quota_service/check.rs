@@ -15,7 +15,6 @@ use telemetry::exchange::Exchange;
 
 use super::{bill, report};
 use crate::pipeline::Gateway;
-use crate::pipeline::admission::for_monitoring;
 use crate::response::rate_limit::{LimitState, Limits};
 use crate::steps::Receipt;
 
@@ -40,7 +39,7 @@ pub(super) async fn charge(
     statuses: &mut QuotaStatuses,
 ) -> Result<(), Rejection> {
     // Also for an invalid check, so that `explain --tenant` finds it.
-    record_identity(gateway, check, exchange);
+    record_identity(check, exchange);
     built?;
     if check.entries.is_empty() && check.descriptors.is_empty() {
         return Err(CallError::QuotaCount(Check::QUOTAS_MAX).into());
@@ -60,8 +59,8 @@ pub(super) async fn charge(
 }
 
 /// Records the tenant and the client of a call.
-pub(super) fn record_identity(gateway: &Gateway, check: &Check, exchange: &mut Exchange) {
-    exchange.identity = Some(for_monitoring(gateway, Arc::clone(&check.identity)));
+pub(super) fn record_identity(check: &Check, exchange: &mut Exchange) {
+    exchange.identity = Some(Arc::clone(&check.identity));
 }
 
 async fn admit(

@@ -100,8 +100,7 @@ async fn decide(
     let revision = revision?;
 
     let message = read(body, gateway.limits.body_idle_timeout).await?;
-    let scheme = gateway.services.quotas.key_scheme();
-    let Call { check, built } = Call::of(&revision.named_quotas, message, scheme)?;
+    let Call { check, built } = Call::of(&revision.named_quotas, message)?;
 
     let mut statuses = QuotaStatuses::new();
     let denial = match check::charge(gateway, &check, built, &received, exchange, &mut statuses).await {

@@ -122,7 +122,7 @@ async fn decide(
     let revision = revision?;
 
     let (purpose, request) = read(&mut received).await?;
-    let mut check = Check::new(&revision.named_quotas, purpose, gateway.services.quotas.key_scheme());
+    let mut check = Check::new(&revision.named_quotas, purpose);
     let built = add_quotas(&mut check, &revision.named_quotas, &request);
 
     // An invalid or free call charges nothing, so its `Idempotency-Key` is not recorded.
@@ -131,7 +131,7 @@ async fn decide(
         && built.is_ok()
         && !check.is_free()
     {
-        check::record_identity(gateway, &check, exchange);
+        check::record_identity(&check, exchange);
         match Box::pin(Claim::acquire(&gateway.services, &check, key, &to_json(&request)?)).await? {
             Continue(acquired) => claim = Some(acquired),
             Break(replayed) => return Ok(replayed),

@@ -5,39 +5,29 @@ use std::slice;
 
 use config::quota::Mode;
 use message::received::Received;
-use message::rejection::{AccountRejection, CallError, Rejection};
+use message::rejection::{AccountRejection, Rejection};
 use quota::Charge;
 use quota::accounts::{AccountCharge, AccountReservation, AccountRule};
 use router::charging::charges::ChargeRule;
 use router::charging::named_quotas::Check;
 use router::charging::quota_key::{KeySource, QuotaKey};
 use router::charging::settlement::Settlement;
-use state::key::KeyScheme;
 
 use crate::steps::{Receipt, StepServices};
 
 /// Books all costs or none. It never waits, so a caller's timeout cannot cancel a part of it.
 ///
 /// # Errors
-/// This node cannot record usage of an account now, or the cluster's protocol is too old.
+/// This node cannot record usage of an account now.
 pub(super) fn book(
     services: &StepServices,
     check: &Check,
     received: &Received,
     receipt: &mut Receipt<'_>,
 ) -> Result<(), Rejection> {
-    if !check.reported.is_empty() && !services.accounts.accepts_reported_costs() {
-        return Err(CallError::OldProtocol.into());
-    }
-
     // The call has named its keys, so they do not depend on this source.
-    let source = KeySource {
-        headers: received.headers(),
-        address: received.address(),
-        identity: None,
-        scheme: KeyScheme::Plain,
-        model: None,
-    };
+    let source =
+        KeySource { headers: received.headers(), address: received.address(), identity: None, model: None };
 
     // Only opening an account can fail, so all accounts are opened before anything is booked.
     let mut payers = Vec::new();
@@ -78,14 +68,14 @@ fn book_buckets(services: &StepServices, check: &Check, source: &KeySource<'_>, 
     }
 }
 
-/// Opens the first account that has anything left, or else the first. If the ledger cannot divide costs yet,
-/// an account that the whole cost fits has precedence.
+/// Opens the first account that has anything left, or else the first. The ledger bills the part of a cost
+/// that exceeds a quota to that quota's credit.
 fn open_payer<'r>(
     services: &StepServices,
     rules: &'r [ChargeRule<AccountRule>],
     source: &KeySource<'_>,
 ) -> Result<Option<(&'r ChargeRule<AccountRule>, AccountReservation)>, Rejection> {
-    let mut too_small = Vec::new();
+    let mut first_exhausted = None;
     for rule in rules {
         let charge = AccountCharge {
             rule: rule.quota.clone(),
@@ -100,13 +90,10 @@ fn open_payer<'r>(
             .open(rule.key.named_tenant(), &charge, &|_| rule.key.label(source))
             .map_err(rejection)?;
 
-        if left >= charge.amount || (left > 0 && services.accounts.divides_costs()) {
+        if left > 0 || charge.amount == 0 {
             return Ok(Some((rule, reservation)));
         }
-        too_small.push((left, (rule, reservation)));
+        first_exhausted.get_or_insert((rule, reservation));
     }
-
-    // `false` sorts before `true`, and the first of several minimums wins.
-    let best = too_small.into_iter().min_by_key(|(left, _)| *left == 0);
-    Ok(best.map(|(_, payer)| payer))
+    Ok(first_exhausted)
 }

@@ -99,27 +99,21 @@ impl Store {
     }
 
     fn apply(&self, change: IdempotencyChange) -> state::idempotency::IdempotencyStatus {
-        let mut state = self.0.lock();
-        let change = change.for_protocol(state.protocol()).expect("every protocol has a form of it");
-        match state.apply(3, 1, &Command::Idempotency(change)) {
+        match self.0.lock().apply(3, 1, &Command::Idempotency(change)) {
             Outcome::Idempotency(standing) => standing,
             other => panic!("{other:?}"),
         }
     }
 
-    /// Begins `payment` as a node of protocol 3 does.
+    /// Stores a response to `payment` under its legacy key.
     ///
     /// - `caller`: issuer, subject, tenant and client.
-    fn begin_legacy(&self, caller: [&str; 4]) -> (IdempotencyKey, state::idempotency::IdempotencyStatus) {
+    fn store_legacy_record(&self, caller: [&str; 4]) {
         let [issuer, subject, tenant, client] = caller.map(str::as_bytes);
         let key = IdempotencyKey(hash(&[b"v1", issuer, subject, tenant, client, b"1"]));
         let payload = hash(&[b"POST", b"/v1", b"", b""]);
-        (key, self.apply(IdempotencyChange::Begin { key, payload, attempt: 1, within_ns: 1, keep_ns: 1 }))
-    }
+        self.apply(IdempotencyChange::Begin { key, payload, attempt: 1, within_ns: 1, keep_ns: 1 });
 
-    /// Executes `payment` as a node of protocol 3 does.
-    fn execute_legacy(&self, caller: [&str; 4]) {
-        let (key, _) = self.begin_legacy(caller);
         let answer = StoredResponse { status: 200, headers: vec![], body: Some(Blob(b"receipt".to_vec())) };
         self.apply(IdempotencyChange::Complete { key, attempt: 1, answer });
     }
@@ -155,7 +149,7 @@ const TOKEN_ONCE: &str =
     "{name: v1, match: {path: /v1}, upstream: blue, access: {issuers: [dev]}, idempotency_keys: {}}";
 const FORWARD_AUTH_ONCE: &str = "{name: v1, match: {path: /v1}, \
     upstream: blue, access: public, idempotency_keys: {}, \
-    permission: {upstream: gate, path: /, copy_headers: [x-user]}}";
+    forward_auth: {upstream: gate, path: /, copy_headers: [x-user]}}";
 const ANN: [&str; 4] = ["dev", "ann", "", "ann"];
 
 /// The first connection is the forward-auth service's, which identifies ann and bob in turns.
@@ -193,10 +187,10 @@ async fn hosts_and_tokens_without_a_subject_share_no_idempotency_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_anonymous_record_counts_against_its_address_from_protocol_10() {
+async fn an_anonymous_record_counts_against_its_address() {
     let rule =
         route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}}"]);
-    for (protocol, owner) in [(9, "route v1"), (10, "address "), (12, "address ")] {
+    for protocol in [11, 12] {
         let store = Store::at_protocol(protocol);
         let mut client = store.client(|_, _| UpstreamAction::Respond(OK), rule.clone()).await;
         for expected in ["200", "200 replayed"] {
@@ -204,7 +198,7 @@ async fn an_anonymous_record_counts_against_its_address_from_protocol_10() {
         }
 
         let top = store.0.lock().idempotency_usage().top.expect("the record has an owner");
-        assert!(top.owner.starts_with(owner), "{top:?}");
+        assert!(top.owner.starts_with("address "), "{top:?}");
     }
 }
 
@@ -227,36 +221,35 @@ async fn a_public_route_replays_only_to_the_same_credentials() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_response_that_a_node_of_protocol_3_stored_is_replayed() {
-    let store = Store::at_protocol(3);
-    store.execute_legacy(ANN);
+async fn a_legacy_record_is_replayed_to_its_caller() {
+    let store = Store::at_protocol(11);
+    store.store_legacy_record(ANN);
     let mut client = store.client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
     let request = payment("api.test", &bearer(r#""sub":"ann""#));
+
     assert_eq!(client.request(&request).await.1, "receipt");
-    store.switch_to(4);
+    store.switch_to(12);
     assert_eq!(client.request(&request).await.1, "receipt");
     assert!(client.seen().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_protocol_3_does_not_execute_a_request_again() {
-    use state::idempotency::IdempotencyStatus::Completed;
-    // It replays the response if its key identifies the caller.
-    let store = Store::at_protocol(3);
-    let mut client = store.client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
-    assert_eq!(client.outcome(&payment("api.test", &bearer(r#""sub":"ann""#))).await, "200");
-    assert!(matches!(store.begin_legacy(ANN).1, Completed(StoredResponse { body: Some(_), .. })));
-    // Otherwise it finds nothing to replay.
-    let mut client = store.client(ann_then_bob, route_of(&[FORWARD_AUTH_ONCE])).await;
-    assert_eq!(client.outcome(&payment("api.test", "")).await, "200");
-    let withheld = StoredResponse { status: 200, headers: vec![], body: None };
-    assert_eq!(store.begin_legacy([""; 4]).1, Completed(withheld));
+async fn a_legacy_record_is_not_replayed_to_an_unverified_credential() {
+    for protocol in [11, 12] {
+        let store = Store::at_protocol(protocol);
+        store.store_legacy_record(ANN);
+        let mut client = store.client(|_, _| UpstreamAction::Respond(OK), route_of(&[TOKEN_ONCE])).await;
+
+        let headers = format!("{}x-auth-token: bob\r\n", bearer(r#""sub":"ann""#));
+        assert_eq!(client.outcome(&payment("api.test", &headers)).await, "409", "protocol {protocol}");
+        assert!(client.seen().is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_legacy_record_of_an_unknown_caller_is_neither_replayed_nor_executed_again() {
-    let store = Store::at_protocol(4);
-    store.execute_legacy([""; 4]);
+    let store = Store::at_protocol(12);
+    store.store_legacy_record([""; 4]);
     let mut client = store.client(ann_then_bob, route_of(&[FORWARD_AUTH_ONCE])).await;
     for _ in 0..3 {
         let (head, body) = client.request(&payment("api.test", "")).await;
@@ -288,8 +281,9 @@ async fn a_stored_response_is_dropped_once_the_upstream_denies_or_deletes_the_re
     ];
 
     for (index, (script, method, expected)) in cases.into_iter().enumerate() {
-        let rule =
-            route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, last_good_for: 10m}"]);
+        let rule = route_of(&[
+            "{name: v1, match: {path: /v1}, upstream: blue, access: public, stale_if_error: 10m}",
+        ]);
         let mut client = Client::connect_to(script, rule).await;
         client.request(&get("accept-language: en\r\n")).await;
         client.request(&get("accept-language: de\r\n").replace("GET", method)).await;
@@ -311,7 +305,7 @@ pub(super) fn behind_a_proxy() -> PortSettings {
 #[tokio::test(start_paused = true)]
 async fn an_anonymous_caller_gets_no_response_that_was_stored_for_another_address() {
     let rule =
-        route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, last_good_for: 10m}"]);
+        route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, stale_if_error: 10m}"]);
     let script: Script = |connection, request| match (connection, request) {
         (0, 0) => UpstreamAction::Respond(OK),
         _ => UpstreamAction::Respond("HTTP/1.1 503 Down\r\ncontent-length: 0\r\n\r\n"),
@@ -325,9 +319,10 @@ async fn an_anonymous_caller_gets_no_response_that_was_stored_for_another_addres
 #[tokio::test(start_paused = true)]
 async fn no_route_passes_a_header_that_another_route_sets_for_the_same_service() {
     let public = "name: v1, match: {path: /v1}, access: public";
-    let telling = "name: api, match: {path: /api}, access: {issuers: [dev], tell_upstream: {x-user: client}}";
-    let forward_auth = "upstream: green, permission: {upstream: blue, path: /}";
-    let mirrored = "upstream: green, mirror: {upstream: blue, share: 100%}";
+    let telling =
+        "name: api, match: {path: /api}, access: {issuers: [dev], identity_headers: {x-user: client}}";
+    let forward_auth = "upstream: green, forward_auth: {upstream: blue, path: /}";
+    let mirrored = "upstream: green, mirror: {upstream: blue, percentage: 100%}";
     let ways_to_blue = ["upstream: blue", "upstream: again", forward_auth, mirrored];
     for setting in ways_to_blue {
         for passing in ways_to_blue {
@@ -348,8 +343,8 @@ async fn no_route_passes_a_header_that_another_route_sets_for_the_same_service()
 #[tokio::test(start_paused = true)]
 async fn a_mirror_gets_the_identity_that_its_route_sets() {
     let rule = route_of(&[
-        "{name: v1, match: {path: /v1}, upstream: green, mirror: {upstream: blue, share: 100%}, \
-                           access: {issuers: [dev], tell_upstream: {x-user: client}}}",
+        "{name: v1, match: {path: /v1}, upstream: green, mirror: {upstream: blue, percentage: 100%}, \
+                           access: {issuers: [dev], identity_headers: {x-user: client}}}",
     ]);
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
     client.request(&get(&bearer(r#""sub":"ann""#))).await;
@@ -360,7 +355,7 @@ async fn a_mirror_gets_the_identity_that_its_route_sets() {
 #[tokio::test(start_paused = true)]
 async fn forward_auth_evaluates_the_host_by_which_the_request_was_routed() {
     let rule = route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, \
-                           permission: {upstream: gate, path: /}}"]);
+                           forward_auth: {upstream: gate, path: /}}"]);
     let mut client = Client::connect_at(|_, _| UpstreamAction::Respond(OK), rule, behind_a_proxy()).await;
     client.request(&get("x-forwarded-host: forged.test\r\nforwarded: host=forged.test\r\n")).await;
     let seen = client.seen_by("gate.test").concat();
@@ -369,10 +364,11 @@ async fn forward_auth_evaluates_the_host_by_which_the_request_was_routed() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_verified_credential_is_forwarded() {
-    let rule =
-        route_of(&["{name: v1, match: {path: /v1}, upstream: blue, permission: {upstream: gate, path: /}, \
+    let rule = route_of(&[
+        "{name: v1, match: {path: /v1}, upstream: blue, forward_auth: {upstream: gate, path: /}, \
                            access: {issuers: [dev], forward_credential: true, \
-                           credential_from: [authorization, {cookie: token}, {query: token}]}}"]);
+                           credential_from: [authorization, {cookie: token}, {query: token}]}}",
+    ]);
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
     // `Connection` removes the verified credential, after which the forged one comes first.
     for connection in ["", "connection: authorization\r\n"] {
@@ -388,8 +384,8 @@ async fn only_the_verified_credential_is_forwarded() {
 async fn a_cached_forward_auth_decision_is_for_the_same_claims_and_cookies() {
     // The service decides by a claim.
     let rule = route_of(&["{name: v1, match: {path: /v1}, upstream: blue, \
-                           access: {issuers: [dev], tell_upstream: {x-role: {claim: role}}}, \
-                           permission: {upstream: gate, path: /, cache_for: 1m, cache_by: [x-a]}}"]);
+                           access: {issuers: [dev], identity_headers: {x-role: {claim: role}}}, \
+                           forward_auth: {upstream: gate, path: /, cache_for: 1m, cache_by: [x-a]}}"]);
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
     for role in ["admin", "admin", "guest"] {
         let token = bearer(&format!(r#""sub":"ann","role":"{role}""#));
@@ -398,7 +394,7 @@ async fn a_cached_forward_auth_decision_is_for_the_same_claims_and_cookies() {
     assert_eq!(client.seen_by("gate.test").len(), 2);
     // `cache_by` names a header that only the service's response has.
     let rule = route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, \
-                           permission: {upstream: gate, path: /, copy_headers: [x-user], cache_for: 1m, \
+                           forward_auth: {upstream: gate, path: /, copy_headers: [x-user], cache_for: 1m, \
                            cache_by: [x-user]}}"]);
     let mut client = Client::connect_to(ann_then_bob, rule).await;
     for session in ["ann", "ann", "bob"] {

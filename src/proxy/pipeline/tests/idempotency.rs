@@ -88,7 +88,7 @@ async fn a_request_that_the_upstream_did_not_process_can_be_retried() {
         ),
     ];
 
-    for protocol in [3, 4, 12] {
+    for protocol in [11, 12] {
         for (script, outcomes) in cases {
             let mut client = client_of(&Store::at_protocol(protocol), script).await;
             for expected in outcomes {
@@ -100,7 +100,7 @@ async fn a_request_that_the_upstream_did_not_process_can_be_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quoted_key_is_the_same_as_a_bare_one() {
-    for protocol in [3, 4, 12] {
+    for protocol in [11, 12] {
         let mut client = client_of(&Store::at_protocol(protocol), |_, _| UpstreamAction::Respond(OK)).await;
         let bare = payment("api.test", "");
         assert_eq!(client.outcome(&bare.replace("key: 1", "key: \"1\"")).await, "200");

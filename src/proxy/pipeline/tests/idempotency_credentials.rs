@@ -153,19 +153,17 @@ async fn a_record_of_protocol_11_is_looked_up_after_the_switch() {
 #[tokio::test(start_paused = true)]
 async fn a_response_from_before_the_switch_goes_to_no_other_credential() {
     let token = bearer(r#""sub":"ann""#);
-    for protocol in [3, 11] {
-        for (access, verified) in [(PUBLIC, ""), (TOKENS, &*token)] {
-            let ann = format!("{verified}x-auth-token: ann\r\n");
-            let bob = format!("{verified}x-auth-token: bob\r\n");
-            let others = [(&*bob, "409"), (verified, "409")];
-            let store = Store::at_protocol(protocol);
-            let mut client = client_of(&store, access, always_ok).await;
+    for (access, verified) in [(PUBLIC, ""), (TOKENS, &*token)] {
+        let ann = format!("{verified}x-auth-token: ann\r\n");
+        let bob = format!("{verified}x-auth-token: bob\r\n");
+        let others = [(&*bob, "409"), (verified, "409")];
+        let store = Store::at_protocol(11);
+        let mut client = client_of(&store, access, always_ok).await;
 
-            assert_outcomes(&mut client, UUID, &[(&*ann, "200")]).await;
-            assert_outcomes(&mut client, UUID, &others).await;
-            store.switch_to(12);
-            assert_outcomes(&mut client, UUID, &others).await;
-            assert_eq!(client.seen().len(), 1);
-        }
+        assert_outcomes(&mut client, UUID, &[(&*ann, "200")]).await;
+        assert_outcomes(&mut client, UUID, &others).await;
+        store.switch_to(12);
+        assert_outcomes(&mut client, UUID, &others).await;
+        assert_eq!(client.seen().len(), 1);
     }
 }

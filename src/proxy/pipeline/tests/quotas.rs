@@ -13,7 +13,6 @@ use quota::accounts::testing::TestLedger;
 use quota::testing::Leader;
 use router::Published;
 use router::charging::quota_key::KeySource;
-use state::key::KeyScheme;
 use state::secret::SecretKey;
 use telemetry::exchange::{Exchange, ExchangeObserver, Observers};
 use world::Clock;
@@ -171,13 +170,8 @@ impl Fixture {
     async fn booked_row(&self) -> state::accounts::UsageRow {
         sleep(A_WHILE).await;
         let headers = http::HeaderMap::new();
-        let source = KeySource {
-            headers: &headers,
-            address: [192, 0, 2, 9].into(),
-            identity: None,
-            scheme: KeyScheme::NEWEST,
-            model: None,
-        };
+        let source =
+            KeySource { headers: &headers, address: [192, 0, 2, 9].into(), identity: None, model: None };
         let key = self.rule().charges.accounts[0].key.of(&source);
         self.ledger.row(key).await
     }

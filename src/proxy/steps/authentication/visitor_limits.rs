@@ -33,9 +33,8 @@ impl VisitorLimits {
         let anonymous = AuthResult::default();
         let attributes = Attributes::new(expressions, received, anonymous, None, None);
         let headers = rule.headers_for_decisions(received, anonymous);
-        let scheme = services.quotas.key_scheme();
         let source =
-            KeySource { headers: &headers, address: received.address(), identity: None, scheme, model: None };
+            KeySource { headers: &headers, address: received.address(), identity: None, model: None };
 
         for limit in Evaluation::new(expressions, &attributes).visitor_limits(&rule.charges) {
             let cost = u32::try_from(limit.cost.reservation(None)).unwrap_or(u32::MAX);

@@ -58,7 +58,8 @@ fn failing_endpoints_are_ejected_except_the_last() {
 
 #[test]
 fn backup_endpoints_take_over_and_drained_ones_do_not() {
-    let all = r#"{endpoints: ["http://a", "http://b", {url: "http://c", standby: true}], drained: ["http://b:80"]}"#;
+    let all =
+        r#"{endpoints: ["http://a", "http://b", {url: "http://c", backup: true}], drained: ["http://b:80"]}"#;
     let endpoints = AllEndpoints::default().of(&upstream(all));
     assert_eq!(selected(&endpoints, 3, 0), ["a", "a", "a"]);
     let a = endpoints.addresses()[0].clone();

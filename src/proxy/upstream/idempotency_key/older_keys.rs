@@ -1,4 +1,4 @@
-//! The keys of older protocols, which a request claims until the cluster switches, and looks up afterwards.
+//! The keys of records that a cluster may hold from before its switch to protocol 12. A retry must find them.
 //! Stored records depend on each digest here. Pure.
 
 use auth::Identity;
@@ -11,7 +11,7 @@ use state::idempotency::{IdempotencyKey, IdempotencyStatus};
 use super::credentials::Credentials;
 use crate::steps::Admitted;
 
-/// The key of protocols 4 to 11.
+/// The key that a request claims at protocol 11, and only looks up afterwards.
 pub(in crate::upstream) struct PreviousKey {
     pub key: IdempotencyKey,
     /// A digest of an anonymous caller's cookies, which joins the payload.
@@ -22,7 +22,7 @@ pub(in crate::upstream) struct PreviousKey {
     pub covers_credentials: bool,
 }
 
-/// The key of protocol 3, which several callers may share.
+/// The key of records that were stored before protocol 4. Several callers may share it, and it is only looked up.
 #[derive(Clone, Copy)]
 pub(in crate::upstream) struct LegacyKey {
     pub key: IdempotencyKey,
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_legacy_key_is_the_one_that_protocol_3_stores() {
+    fn the_legacy_key_matches_stored_records() {
         let (_, verified) = verified_token("acme");
         let key = legacy_key("pay", Some(&verified.identity), b"7f3a");
         let hex: String = key.0.iter().map(|byte| format!("{byte:02x}")).collect();

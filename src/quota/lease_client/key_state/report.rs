@@ -57,7 +57,7 @@ impl KeyState {
         }
 
         let by_demand = self.demand.within(self.horizon());
-        if !self.may_draw || self.has_late_costs || self.is_slow() {
+        if self.has_late_costs || self.is_slow() {
             return by_demand;
         }
         by_demand.min(refill_within(&self.entry.limit(), ns(HOLD_MAX)))

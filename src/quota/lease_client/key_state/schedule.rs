@@ -89,7 +89,7 @@ impl KeyState {
         let holds_rate_share = self.rate_share.limit().is_some();
         if holds_rate_share {
             review_at
-        } else if self.may_draw && self.plenty && now < review_at {
+        } else if self.plenty && now < review_at {
             // Draws do not wake the lease client, so only a review notices their demand.
             review_at.min(forget_at)
         } else {

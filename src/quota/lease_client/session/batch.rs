@@ -19,9 +19,7 @@ impl LeaseClient {
         let mut dirty_again = BTreeSet::new();
 
         // A key can add both a lease item and a rate share request.
-        let items_per_key = if self.may_use_rate_shares { 2 } else { 1 };
-        while SizeBound::LeaseBatchItems
-            .fits(items.len() + rate_shares.len() + items_per_key, LeaseRequest::ITEMS_MAX)
+        while SizeBound::LeaseBatchItems.fits(items.len() + rate_shares.len() + 2, LeaseRequest::ITEMS_MAX)
             && let Some(key) = self.dirty.pop_first()
         {
             // A key in flight becomes dirty again with its reply, or when its batch is void.
@@ -39,9 +37,7 @@ impl LeaseClient {
             let Some(state) = self.keys.get_mut(&key) else { continue };
             state.update_demand(now, self.session.cycle);
 
-            if self.may_use_rate_shares
-                && let Some(request) = state.rate_share_request(key, self.gateways, self.draining, now)
-            {
+            if let Some(request) = state.rate_share_request(key, self.gateways, self.draining, now) {
                 rate_shares.push(request);
                 in_batch.insert(key);
             }
@@ -79,7 +75,6 @@ impl LeaseClient {
     pub(crate) fn take_batch_item(&mut self, key: Key, now: BootNs) -> Option<LeaseRequestItem> {
         let first_cost = self.first_cost(key);
         let state = self.keys.get_mut(&key)?;
-        state.may_draw = self.may_draw;
 
         let draws = self.draws.lock(key);
         let mut item = state.close(key, first_cost, now, self.session.cycle, self.draining)?;

@@ -7,9 +7,8 @@ fn request(value: u64) -> [Charge; 1] {
 }
 
 /// A lease client whose batch for key 1 has been in flight for 20 ms.
-fn busy(protocol: u16) -> Bench {
+fn busy() -> Bench {
     let mut bench = Bench::new(limit(1, 4));
-    bench.lease_client.set_protocol(protocol);
     bench.admit(&request(1));
     bench.pass(20 * MS);
     bench
@@ -22,20 +21,20 @@ fn in_flight(bench: &Bench) -> Vec<Vec<u64>> {
 
 #[test]
 fn an_infrequent_caller_does_not_wait_for_the_batch_in_flight() {
-    for (protocol, expected) in [(4, vec![vec![1]]), (5, vec![vec![1], vec![2], vec![3, 4]])] {
-        let mut bench = busy(protocol);
-        for value in 1..=4 {
-            bench.admit(&request(value));
-        }
-        bench.pass(10 * MS);
-        assert_eq!(in_flight(&bench), expected);
+    let mut bench = busy();
+
+    for value in 1..=4 {
+        bench.admit(&request(value));
     }
+    bench.pass(10 * MS);
+
+    assert_eq!(in_flight(&bench), [vec![1], vec![2], vec![3, 4]]);
 }
 
 #[test]
 fn a_key_is_in_at_most_one_batch_in_flight() {
     // given an express batch for key 2, and another request for that key
-    let mut bench = busy(5);
+    let mut bench = busy();
     bench.admit(&request(2));
     bench.admit(&request(2));
     // when the regular batch gets its reply, then the next one omits the key
@@ -46,7 +45,7 @@ fn a_key_is_in_at_most_one_batch_in_flight() {
 #[test]
 fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
     // given a recall of an unknown key, which then gets a lease before the regular batch has its reply
-    let mut bench = busy(5);
+    let mut bench = busy();
     let key = request(2)[0].key;
     bench.lease_client.on_pushed(bench.now, Push::Recall(key));
     bench.admit(&request(2));
@@ -72,7 +71,7 @@ fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
 
 #[test]
 fn one_stall_doubles_the_batch_timeout_only_once() {
-    let mut bench = busy(5);
+    let mut bench = busy();
     let before = bench.lease_client.session.cycle;
     bench.admit(&request(2));
     bench.pass(before.batch_timeout().as_nanos() as u64 + MS);
@@ -83,7 +82,7 @@ fn one_stall_doubles_the_batch_timeout_only_once() {
 fn a_regular_batch_waits_only_for_an_express_batch_whose_key_has_become_busy() {
     for (requests, batches) in [(1, 2), (2, 1)] {
         // given an express batch for key 2, and a recall for the next regular batch
-        let mut bench = busy(5);
+        let mut bench = busy();
         for _ in 0..requests {
             bench.admit(&request(2));
         }
@@ -96,7 +95,6 @@ fn a_regular_batch_waits_only_for_an_express_batch_whose_key_has_become_busy() {
 /// A lease client in a cluster of this size, whose leader responds within 5 ms. Key 1 is in flight.
 fn near(gateways: usize) -> Bench {
     let mut bench = Bench::new(limit(1, 4));
-    bench.lease_client.set_protocol(5);
     bench.lease_client.on_view(bench.now, &[LimitId(1)].into(), gateways);
     (0..20).for_each(|_| bench.lease_client.session.cycle.answered(Duration::from_millis(5)));
     bench.admit(&request(1));

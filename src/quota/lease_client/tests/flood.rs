@@ -60,7 +60,7 @@ impl Harness {
             TERM,
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
         );
-        state.apply(1, TERM, &Command::SetProtocol(4));
+        state.apply(1, TERM, &Command::SetProtocol(state::PROTOCOL_MAX));
 
         let change = ConfigChange { json, expected: None, request_id: 1, note: None };
         let registers = Vec::new();
@@ -162,7 +162,9 @@ impl Harness {
                     self.asked.insert(ticket, (ask.session, ask.seq));
                     assert_eq!(self.lender.submit_batch(RaftId(1), ticket, ask, MonoNs(self.now.0)), None);
                 }
-                Output::Report(..) => unreachable!("protocol 1 has no draws"),
+                Output::Report(..) => {
+                    unreachable!("a lease client without limits requests no permit to draw")
+                }
                 Output::WakeAt(at) => self.wake = Some(at),
                 Output::Resolve(id, verdict) => {
                     let label = match verdict {

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
-use state::key::KeyScheme;
 
 use super::Check;
 
@@ -24,11 +23,10 @@ pub struct CheckCache(OnceLock<Box<[Slot]>>);
 type Slot = Mutex<Option<(Box<[u8]>, Arc<Check>)>>;
 
 impl CheckCache {
-    /// For `scheme`, see [`Check::new`].
-    pub fn get(&self, message: &[u8], scheme: KeyScheme) -> Option<Arc<Check>> {
+    pub fn get(&self, message: &[u8]) -> Option<Arc<Check>> {
         let slot = self.slot(message).lock();
         let (cached, check) = slot.as_ref()?;
-        (**cached == *message && check.scheme == scheme).then(|| Arc::clone(check))
+        (**cached == *message).then(|| Arc::clone(check))
     }
 
     pub fn insert(&self, message: &[u8], check: &Arc<Check>) {

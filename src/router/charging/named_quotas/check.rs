@@ -30,7 +30,6 @@ pub enum Purpose {
 pub struct Check {
     /// See [`NamedQuotas::rule`].
     pub rule: Arc<RouteRule>,
-    pub(super) scheme: KeyScheme,
     pub purpose: Purpose,
     /// In the caller's order.
     pub entries: SmallVec<CheckEntry, 2>,
@@ -64,11 +63,10 @@ impl Check {
     /// As many as a route can have.
     pub const QUOTAS_MAX: usize = 8;
 
-    /// An empty check. For `scheme`, see [`KeyResolver::resolve`](quota::named_key::KeyResolver::resolve).
-    pub fn new(all: &NamedQuotas, purpose: Purpose, scheme: KeyScheme) -> Self {
+    /// An empty check.
+    pub fn new(all: &NamedQuotas, purpose: Purpose) -> Self {
         Self {
             rule: Arc::clone(&all.rule),
-            scheme,
             purpose,
             entries: SmallVec::new(),
             descriptors: SmallVec::new(),
@@ -142,7 +140,7 @@ impl Check {
     }
 
     fn resolve<'a>(&self, named: &NamedQuota, key: &[KeyEntry<'a>]) -> Result<NamedKey<'a>, CallError> {
-        let resolved = named.resolver.resolve(key, self.scheme);
+        let resolved = named.resolver.resolve(key, KeyScheme::NEWEST);
         resolved.map_err(|error| CallError::Key { quota: named.quota.name.clone(), error })
     }
 

@@ -31,7 +31,7 @@ impl Settlement {
         let Some(metered) = &self.metered else { return };
         for account in &mut self.accounts {
             let line = &account.line;
-            if line.is_pending() && account.hold.as_ref().is_some_and(|hold| hold.can_waive()) {
+            if line.is_pending() && account.hold.is_some() {
                 let worst_case = line.cost.reservation(Some(&metered.worst_case));
                 account.failed_attempts.last = line.reserved.min(worst_case);
             }

@@ -8,7 +8,6 @@ use message::rejection::Rejection;
 use quota::named_key::KeyEntry;
 use router::charging::named_quotas::{Check, NamedQuotas, Purpose};
 use smallvec::SmallVec;
-use state::key::KeyScheme;
 
 use super::matched;
 use super::messages::{Descriptor, Entry, RateLimitRequest};
@@ -26,13 +25,13 @@ pub(super) struct Call {
 impl Call {
     /// Decodes `message` and builds its check, or takes that from the cache. An invalid descriptor is
     /// reported in `built`, so that the call can still be attributed to its tenant.
-    pub(super) fn of(quotas: &NamedQuotas, message: Bytes, scheme: KeyScheme) -> Result<Self, Rejection> {
-        if let Some(check) = quotas.cache.get(&message, scheme) {
+    pub(super) fn of(quotas: &NamedQuotas, message: Bytes) -> Result<Self, Rejection> {
+        if let Some(check) = quotas.cache.get(&message) {
             return Ok(Self { check, built: Ok(()) });
         }
 
         let request: RateLimitRequest = grpc::decode(message.clone())?;
-        let mut check = Check::new(quotas, purpose(&request), scheme);
+        let mut check = Check::new(quotas, purpose(&request));
         let built = match quotas.domains.get(&request.domain) {
             Some(tree) => matched::add_all(quotas, tree, &request, &mut check),
             None => {

@@ -220,7 +220,6 @@ impl Node {
         let draws = Draws::shared(bounds.keys_max);
         let mut lease_client = LeaseClient::new(now, nonce, bounds, Arc::clone(&draws));
         lease_client.set_limits(now, Arc::new(EffectiveLimits::of(rule.limit_id, rule.limit)));
-        lease_client.set_protocol(state::PROTOCOL_MAX);
         lease_client.set_view_lease(BootNs(u64::MAX));
         Self {
             clock,
