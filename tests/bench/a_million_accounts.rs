@@ -128,7 +128,7 @@ impl Reporter {
 async fn fill(data: &Path, count: u64) {
     let replica = start(data).await;
     replica.bootstrap_default().await.expect("the directory is empty");
-    wait_until("the protocol switch", || replica.view().protocol >= 4).await;
+    wait_until("the protocol switch", || replica.view().protocol == state::PROTOCOL_MAX).await;
     let configuration = Arc::new(config::gateway::parse(GATEWAY).expect("a valid configuration").value);
     replica.apply_configuration(configuration.clone(), None, None).await.expect("one node is a majority");
     wait_until("the calendar", || replica.accounts().borrow().calendar().is_some()).await;

@@ -16,7 +16,6 @@ use cluster::backup::{self, BackupInfo};
 use cluster::peer::message::log::LogIdV1;
 use cluster::raft::snapshot::Content;
 use cluster::raft::types::SnapshotMeta;
-use state::PROTOCOL_MAX;
 use state::accounts::Minute;
 use world::UnixMs;
 
@@ -68,7 +67,7 @@ fn main() -> io::Result<()> {
         tenants_with_own_limits: tenants / 100,
         keys_with_own_limits: keys / 100,
     };
-    let large = LargeState::build(size, PROTOCOL_MAX, &large_state::parse(&configuration), minute);
+    let large = LargeState::build(size, &large_state::parse(&configuration), minute);
 
     let last_log_id = Some(LogIdV1 { term: 1, index: large.index }.into());
     let content =

@@ -119,7 +119,7 @@ impl LargeState {
     ///
     /// - `configuration`: includes [`PRICING`]. Every monthly quota gets usage. If it is per client, each key
     ///   has usage in the current month.
-    pub fn build(size: Size, protocol: u16, configuration: &GatewayConfiguration, now: Minute) -> Self {
+    pub fn build(size: Size, configuration: &GatewayConfiguration, now: Minute) -> Self {
         let mut large =
             Self { state: State::default(), size, index: 0, time: ClusterTime(0), holders_registered: 0 };
         large.apply(&Command::Bootstrap {
@@ -127,7 +127,7 @@ impl LargeState {
             secret: SecretKey::new(SECRET),
             founder: member("n1"),
         });
-        large.apply(&Command::SetProtocol(protocol));
+        large.apply(&Command::SetProtocol(state::PROTOCOL_MAX));
 
         // Records are cheapest to add while there is no quota.
         let plans = "{routes: [], plans: {free: {limits: {}}}}";

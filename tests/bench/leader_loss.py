@@ -34,7 +34,7 @@ DEMO = [
     Tenant("{rate: 100/s, burst: 300}", 30, is_calm=True),
     Tenant("5/min", 2),
 ]
-# Small limits have no allowances, large ones have.
+# Both small and large limits.
 CALM = 40 * [Tenant("10/s", 7, is_calm=True)] + 10 * [Tenant("100/s", 70, is_calm=True)]
 TENANTS = DEMO + CALM
 GATEWAY = """

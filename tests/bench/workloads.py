@@ -169,7 +169,7 @@ quotas:
     text += route("plain", "access: public")
     text += route("jwt", "access: {issuers: [dev]}")
     text += route("quotas", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]")
-    # Busy tenants exceed the allowance of this limit, so each needs a rate share.
+    # Busy tenants exceed the draws of this limit, so each needs a rate share.
     text += route("usual", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
     text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
     # This bucket fills too slowly for rate shares, so its requests draw.

@@ -30,9 +30,9 @@ use std::time::Duration;
 use config::gateway::GatewayConfiguration;
 use config::quota::Quota;
 use rustix::time::{ClockId, clock_gettime};
+use state::State;
 use state::accounts::{AccountCommand, CalendarChange, Minute};
 use state::command::{Command, Outcome};
-use state::{PROTOCOL_MAX, State};
 
 use self::large_state::{LargeState, PRICING, Size};
 
@@ -41,8 +41,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// 2027-01-15T08:00Z.
 const NOW: Minute = 30_000_000;
-/// The last protocol with at most 250,000 tenants and 100,000 keys.
-const OLD_PROTOCOL: u16 = 10;
 /// The tenants and keys that the benchmark may add.
 const ROOM: usize = 12_000;
 
@@ -61,25 +59,17 @@ fn main() {
     };
     let with_own_limits =
         Size { tenants_with_own_limits: tenants / 10, keys_with_own_limits: tenants / 5, ..on_plans };
-    let at_old_limits = Size {
-        tenants: tenants / 4,
-        keys: tenants / 10,
-        tenants_with_own_limits: tenants / 40,
-        keys_with_own_limits: tenants / 100,
-        ..on_plans
-    };
 
     let longest = [
         every_kind("All tenants and keys have the limits of a plan", on_plans),
         every_kind("A tenth of the tenants and keys have their own limits", with_own_limits),
-        protocol_switch(at_old_limits),
     ];
-    let (time, name) = longest.into_iter().max().expect("there are three");
+    let (time, name) = longest.into_iter().max().expect("there are two");
     println!("\nlongest of all: {}, {name}", milliseconds(time));
 }
 
 fn every_kind(title: &str, size: Size) -> (Duration, &'static str) {
-    let mut bench = Bench::start(title, size, PROTOCOL_MAX);
+    let mut bench = Bench::start(title, size);
     let mut gateways = traffic::start_gateways(&mut bench);
     traffic::serve(&mut bench, &mut gateways);
     scans::measure_all(&bench);
@@ -94,16 +84,6 @@ fn every_kind(title: &str, size: Size) -> (Duration, &'static str) {
 
     let missing: Vec<_> = kinds::all().filter(|kind| !bench.applied_kinds.contains(kind)).collect();
     assert!(missing.is_empty(), "the benchmark applies no entry with {missing:?}");
-    bench.finish()
-}
-
-fn protocol_switch(size: Size) -> (Duration, &'static str) {
-    let mut bench = Bench::start("An upgrade from protocol 10", size, OLD_PROTOCOL);
-    let mut gateways = traffic::start_gateways(&mut bench);
-    bench.measure("protocol switch", &Command::SetProtocol(PROTOCOL_MAX));
-    traffic::serve(&mut bench, &mut gateways);
-    customers::change_pricing(&mut bench);
-    traffic::end_month(&mut bench, &mut gateways[0]);
     bench.finish()
 }
 
@@ -134,13 +114,13 @@ struct Bench {
 }
 
 impl Bench {
-    fn start(title: &str, size: Size, protocol: u16) -> Self {
+    fn start(title: &str, size: Size) -> Self {
         println!("\n{title}: {} tenants, {} keys, {} downgrades", size.tenants, size.keys, size.downgrades);
         mimalloc::collect(true);
         std::fs::write("/proc/self/clear_refs", "5").expect("a process may reset its own peak");
 
         let configuration = large_state::parse(&configuration_text());
-        let (large, time) = timed(|| LargeState::build(size, protocol, &configuration, NOW));
+        let (large, time) = timed(|| LargeState::build(size, &configuration, NOW));
         println!("built in {time:.1?}, {}", memory());
 
         let published = large.state.clone();

@@ -10,7 +10,7 @@ routes: [{name: all, match: {path: /}, upstream: a, access: public}]";
 
 /// No timeout frees a client connection during a test.
 const LIMITS: &str =
-    "limits: {drain_delay: 0s, idle_timeout: 600s, head_timeout: 600s, tls_handshake_timeout: 600s}\n";
+    "limits: {drain_delay: 0s, idle_timeout: 600s, header_timeout: 600s, tls_handshake_timeout: 600s}\n";
 
 fn hold(address: SocketAddr, count: usize, sent: &[u8]) -> Vec<TcpStream> {
     let connect = |_| {

@@ -20,14 +20,6 @@ fn a_full_share_of_the_idempotency_store_spares_others_raises_an_alert_and_can_b
         request(cluster.nodes[0].http, "POST", path, &[("idempotency-key", key)], "x").expect("the node runs")
     };
 
-    let share = r#"quorumgate_capacity_used{resource="idempotency_bytes",scope="top_share""#;
-    // Shares need the newest protocol, which a new cluster switches to in its first moments.
-    let mut probes = 0..;
-    while !cluster.admin(0, "/metrics").body.contains(share) {
-        let probe = probes.next().filter(|probe| *probe < 500).expect("the cluster switches its protocol");
-        post("/pay", &format!("probe-{probe}"));
-    }
-
     // when one address fills its share on one route
     let rejected = (0..1_500).map(|number| post("/flooded", &number.to_string())).find(|it| it.status == 429);
     let rejected = rejected.expect("the share has a limit");

@@ -12,7 +12,7 @@ use socket2::SockRef;
 use crate::support::*;
 
 const OF_EACH: usize = 200;
-const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_timeout: 2s, \
+const LIMITS: &str = "limits: {header_timeout: 2s, idle_timeout: 2s, body_idle_timeout: 2s, \
                       tls_handshake_timeout: 2s, \
                       connections_max: 4000}\n";
 /// As in [`LIMITS`].

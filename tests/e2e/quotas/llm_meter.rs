@@ -27,7 +27,7 @@ routes:
   - {name: chat, match: {path: /v1}, upstream: provider, access: {api_keys: true}, quotas: [tokens, spend],
      meter: {api: openai-chat, body_bytes_max: 1KiB}}
   - {name: gemini, match: {path: /v1beta}, upstream: provider, access: {api_keys: true}, meter: {api: gemini}}
-  - {name: plain, match: {path: /plain}, upstream: provider, access: public, mirror: {upstream: copies, share: 100%}}
+  - {name: plain, match: {path: /plain}, upstream: provider, access: public, mirror: {upstream: copies, percentage: 100%}}
 "#;
 
 struct Setup {
@@ -45,7 +45,7 @@ impl Setup {
         let copies = Upstream::responding("");
         let collector = Upstream::responding("{}");
         let settings = format!(
-            "access_log: {{file: access.log}}\ntraces: {{url: \"http://{}/v1/traces\", share: 100%}}\n",
+            "access_log: {{file: access.log}}\ntraces: {{url: \"http://{}/v1/traces\", sample_rate: 100%}}\n",
             collector.address
         );
         let cluster = Cluster::start_with(1, support::GATEWAY, &settings);

@@ -1,6 +1,6 @@
 //! Which bucket counts a request, and which header values the gateway's decisions read.
 
-use crate::support::{Behavior, Cluster, Response, Upstream, ok, quorumgate, request, wait_until};
+use crate::support::{Behavior, Cluster, Response, Upstream, ok, quorumgate, request};
 
 const ISSUERS: &str = "
 issuers:
@@ -60,9 +60,9 @@ quotas:
   device: {{key: {{header: x-device}}, limit: 1/1d}}
 routes:
   - {{name: user, match: {{path: /user}}, upstream: echo, access: public, quotas: [user], \
-     permission: {{upstream: auth, path: /verify, copy_headers: [x-user]}}}}
+     forward_auth: {{upstream: auth, path: /verify, copy_headers: [x-user]}}}}
   - {{name: app, match: {{path: /app}}, upstream: echo, \
-     access: {{issuers: [dev], tell_upstream: {{x-app: client}}}}, quotas: [app]}}
+     access: {{issuers: [dev], identity_headers: {{x-app: client}}}}, quotas: [app]}}
   - {{name: stripped, match: {{path: /stripped}}, upstream: echo, access: public, quotas: [app]}}
   - {{name: group, match: {{path: /group}}, upstream: echo, access: public, quotas: [group], \
      headers: {{request: {{set: {{x-group: a}}}}}}}}
@@ -99,7 +99,7 @@ fn routing_decisions_do_not_read_a_clients_value_of_a_header_that_the_gateway_se
     // given routes that decide by headers that the gateway sets
     let auth = forward_auth();
     let [ann, bob] = ["ann", "bob"].map(named);
-    let common = "access: public, permission: {upstream: auth, path: /verify, copy_headers: [x-user]}";
+    let common = "access: public, forward_auth: {upstream: auth, path: /verify, copy_headers: [x-user]}";
     let gateway = format!(
         "
 upstreams:
@@ -144,8 +144,8 @@ routes:
 }
 
 #[test]
-fn equal_client_names_share_a_bucket_until_protocol_4_and_each_keeps_what_was_spent() {
-    // given a cluster of protocol 3, and clients named `ci` at two issuers and with an API key
+fn equal_client_names_of_different_origins_share_no_bucket() {
+    // given clients named `ci` at two issuers and with an API key
     let gateway = format!(
         "{ISSUERS}
 upstreams: {{echo: {{endpoints: [\"http://@UPSTREAM@\"]}}}}
@@ -154,7 +154,7 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
     api_keys: true}}, quotas: [apps]}}]
 "
     );
-    let mut cluster = Cluster::start_with(1, &gateway, "  protocol_max: 3\n");
+    let cluster = Cluster::start(1, &gateway);
     let credentials = [
         ("authorization", bearer(&cluster, "quorumgate-dev", "ci")),
         ("authorization", bearer(&cluster, "partner", "ci")),
@@ -162,30 +162,10 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
     ];
 
     // when each sends a request
-    let spent = credentials.each_ref().map(|(name, value)| remaining(&get(&cluster, "/", &[(name, value)])));
+    let left = credentials.each_ref().map(|(name, value)| remaining(&get(&cluster, "/", &[(name, value)])));
 
-    // then they share a bucket, as they do on nodes of the previous release
-    assert_eq!(spent, [4, 3, 2]);
-
-    // when the cluster switches to protocol 4
-    cluster.terminate(0);
-    cluster.edit_file(0, |text| text.replace("  protocol_max: 3\n", ""));
-    cluster.start_node(0);
-    cluster.wait_until_ready();
-    let mut probe = 0;
-    wait_until("each issuer has its own buckets", || {
-        probe += 1;
-        let [_, second] = ["quorumgate-dev", "partner"].map(|issuer| {
-            let token = bearer(&cluster, issuer, &format!("probe-{probe}"));
-            remaining(&get(&cluster, "/", &[("authorization", &token)]))
-        });
-        second == 4
-    });
-
-    // then each of them has the 2 tokens that were left
-    for (name, value) in &credentials {
-        assert_eq!([(); 3].map(|()| get(&cluster, "/", &[(name, value)]).status), [200, 200, 429], "{name}");
-    }
+    // then each has its own bucket
+    assert_eq!(left, [4, 4, 4]);
 }
 
 #[test]
@@ -237,31 +217,4 @@ fn no_two_header_values_share_a_bucket() {
     });
 
     assert_eq!(status(0), 429);
-}
-
-#[test]
-fn a_header_value_gets_no_second_burst_from_the_switch_to_protocol_9() {
-    // given a customer that has spent its token under protocol 8
-    let mut cluster = Cluster::start(1, BY_CUSTOMER);
-    cluster.terminate(0);
-    std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("the node has data");
-    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 8\n"));
-    cluster.start_node(0);
-    cluster.wait(0, "/livez", "live", |response| response.status == 200);
-    ok(&cluster.cluster(0, &["init"]));
-    ok(&cluster.apply(BY_CUSTOMER));
-    cluster.wait_until_ready();
-    assert_eq!(get(&cluster, "/", &[("x-customer", "ann")]).status, 200);
-
-    // when the cluster switches
-    cluster.terminate(0);
-    let switches = |cluster: &Cluster| cluster.log(0).matches("the cluster now uses it").count();
-    let before = switches(&cluster);
-    cluster.edit_file(0, |text| text.replace("  protocol_max: 8\n", ""));
-    cluster.start_node(0);
-    cluster.wait_until_ready();
-    cluster.wait(0, "/readyz", "switching", |_| switches(&cluster) > before);
-
-    // then the token stays spent
-    assert_eq!(["ann", "bob"].map(|name| get(&cluster, "/", &[("x-customer", name)]).status), [429, 200]);
 }

@@ -55,13 +55,9 @@ struct Service {
 
 impl Service {
     fn start(gateway: &str) -> Self {
-        Self::start_with(gateway, "")
-    }
-
-    fn start_with(gateway: &str, cluster_settings: &str) -> Self {
         let address = loopback(port());
         let settings = format!(
-            "{cluster_settings}quota_service: {{listen: '{address}', plaintext: true, \
+            "quota_service: {{listen: '{address}', plaintext: true, \
              tokens: [{{env: {OWN_SECRET}}}]}}\n"
         );
         Self { cluster: Cluster::start_with(1, gateway, &settings), address, token: own_secret("node-1") }
@@ -350,25 +346,8 @@ fn the_figures_of_a_credit_carry_its_name() {
 }
 
 #[test]
-fn before_protocol_6_only_rate_limits_accept_reports() {
-    let gateway = "
-quotas:
-  calls: {key: tenant, limit: 2, period: never, wait: 10s}
-  rate: {key: tenant, limit: {rate: 1/h, burst: 2}, wait: 10s}
-";
-    let service = Service::start_with(gateway, "  protocol_max: 5\n");
-    let both = |cost| json!([entry("rate", "acme", cost), entry("calls", "acme", cost)]);
-
-    let rejected = service.post("/v1/report", &[], both(5.0));
-    assert_eq!(rejected.status, 400);
-    assert!(rejected.body.contains("requires cluster protocol 6"), "{}", rejected.body);
-    let descriptor = [("quota", "calls"), ("tenant", "acme"), ("mode", "report")];
-    assert!(service.should_rate_limit(&service.token, &descriptor, 5).is_err());
-    service.cluster.wait(0, "/livez", "the warning", |_| {
-        service.cluster.log(0).contains("Envoy reported is not billed")
-    });
-    assert_eq!(service.check(both(2.0)).status, 200);
-
+fn a_cost_reported_to_a_rate_limit_becomes_a_debt() {
+    let service = Service::start(PRICING);
     let rate = |cost| json!([entry("rate", "globex", cost)]);
     assert_eq!(service.post("/v1/report", &[], rate(3.0)).status, 200);
     service.cluster.wait(0, "/livez", "the debt", |_| service.check(rate(0.0)).status == 429);

@@ -142,7 +142,7 @@ fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never
 }
 
 /// One node whose route `/many` charges the quota `monthly`.
-fn selling(node_settings: &str) -> Cluster {
+fn selling() -> Cluster {
     let gateway = GATEWAY
         .replace(
             "routes:\n",
@@ -150,7 +150,7 @@ fn selling(node_settings: &str) -> Cluster {
         )
         .replace("quotas:\n", "quotas:\n  monthly: {key: tenant, limit: 5, period: month}\n")
         .replace("[plenty]", "[monthly]");
-    Cluster::start_with(1, &gateway, node_settings)
+    Cluster::start(1, &gateway)
 }
 
 /// Runs `quorumgate tenant ARGS`, and returns its standard error followed by its standard output.
@@ -166,49 +166,46 @@ fn assert_contains(output: &str, expected: &str) {
 
 #[test]
 fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes() {
-    for node_settings in ["", "  protocol_max: 4\n"] {
-        let cluster = selling(node_settings);
-        let record = || cluster.admin(0, "/v1/tenants/acme").json()["record"].clone();
-        let import = |content: &str, flags: &str| {
-            std::fs::write(cluster.folder.path().join("file"), content).expect("written");
-            tenant(&cluster, &format!("import file{flags}"))
-        };
-        tenant(&cluster, "set acme --plan free --limit plenty=7/s --billing-anchor 2026-01-15");
+    let cluster = selling();
+    let record = || cluster.admin(0, "/v1/tenants/acme").json()["record"].clone();
+    let import = |content: &str, flags: &str| {
+        std::fs::write(cluster.folder.path().join("file"), content).expect("written");
+        tenant(&cluster, &format!("import file{flags}"))
+    };
+    tenant(&cluster, "set acme --plan free --limit plenty=7/s --billing-anchor 2026-01-15");
 
-        // A missing column changes nothing.
-        assert_eq!(import("tenant,plan\nacme,gold\n", ""), "Tenants imported: 1");
+    // A missing column changes nothing.
+    assert_eq!(import("tenant,plan\nacme,gold\n", ""), "Tenants imported: 1");
 
-        // Neither does a dry run.
-        let output = import("tenants: {acme: {plan: gold}}", " --dry-run");
-        assert_contains(&output, "removes the billing anchor of 1 tenant: acme (was 2026-01-15)");
-        assert_contains(&output, "1 of 1 tenants would change");
-        assert_contains(&tenant(&cluster, "set acme --clear-plan --dry-run"), "acme (was gold)");
-        for (method, path) in
-            [("POST", "/v1/tenants?dry_run=true"), ("DELETE", "/v1/tenants/acme?dry_run=true")]
-        {
-            let response = request(cluster.nodes[0].admin, method, path, &[], "tenants: {acme: {}}");
-            assert_contains(&response.expect("the node runs").body, "acme (was gold)");
-        }
-        assert_eq!(
-            record(),
-            json!({"plan": "gold", "limits": {"plenty": "7/s"}, "billing_anchor": "2026-01-15"})
-        );
-
-        // An empty cell removes its setting.
-        assert_contains(&import("tenant,plenty\nacme,\n", ""), "acme (plenty was 7/s)");
-        assert_eq!(record(), json!({"plan": "gold", "billing_anchor": "2026-01-15"}));
-
-        assert_contains(&tenant(&cluster, "remove acme"), "warning: The change removes the plan");
-        assert_eq!(import(&tenant(&cluster, "list"), ""), "Tenants imported: 0");
-        let audit = ok(&cluster.run(&["audit"]));
-        assert!(audit.contains("PATCH /v1/tenants tenant=acme") && !audit.contains("dry_run"), "{audit}");
+    // Neither does a dry run.
+    let output = import("tenants: {acme: {plan: gold}}", " --dry-run");
+    assert_contains(&output, "removes the billing anchor of 1 tenant: acme (was 2026-01-15)");
+    assert_contains(&output, "1 of 1 tenants would change");
+    assert_contains(&tenant(&cluster, "set acme --clear-plan --dry-run"), "acme (was gold)");
+    for (method, path) in [("POST", "/v1/tenants?dry_run=true"), ("DELETE", "/v1/tenants/acme?dry_run=true")]
+    {
+        let response = request(cluster.nodes[0].admin, method, path, &[], "tenants: {acme: {}}");
+        assert_contains(&response.expect("the node runs").body, "acme (was gold)");
     }
+    assert_eq!(
+        record(),
+        json!({"plan": "gold", "limits": {"plenty": "7/s"}, "billing_anchor": "2026-01-15"})
+    );
+
+    // An empty cell removes its setting.
+    assert_contains(&import("tenant,plenty\nacme,\n", ""), "acme (plenty was 7/s)");
+    assert_eq!(record(), json!({"plan": "gold", "billing_anchor": "2026-01-15"}));
+
+    assert_contains(&tenant(&cluster, "remove acme"), "warning: The change removes the plan");
+    assert_eq!(import(&tenant(&cluster, "list"), ""), "Tenants imported: 0");
+    let audit = ok(&cluster.run(&["audit"]));
+    assert!(audit.contains("PATCH /v1/tenants tenant=acme") && !audit.contains("dry_run"), "{audit}");
 }
 
 #[test]
 fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_be_cancelled() {
     // given a tenant that has used more than the plan `free` allows
-    let cluster = selling("");
+    let cluster = selling();
     let token = cluster.token("acme", &[]);
     tenant(&cluster, "set acme --plan gold");
     cluster.spend(2, "/many", &token);
@@ -251,7 +248,7 @@ fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_
 #[test]
 fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
     // given a free tenant with usage and an unspent top-up
-    let cluster = selling("");
+    let cluster = selling();
     let token = cluster.token("acme", &[]);
     let wait_for_row = |period: &str, used: &str, plan: Value| {
         cluster.wait(0, &format!("/v1/usage?tenant=acme&period={period}"), "usage is reported", |it| {
@@ -295,7 +292,7 @@ fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
 
 #[test]
 fn ending_a_soft_limit_during_its_period_warns_of_unreported_overage() {
-    let cluster = selling("");
+    let cluster = selling();
     cluster.spend(1, "/many", &cluster.token("acme", &[]));
     ok(&cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 2, up_to: 50}"]));
 
@@ -307,12 +304,6 @@ fn ending_a_soft_limit_during_its_period_warns_of_unreported_overage() {
     let output = tenant(&cluster, "set acme --limit monthly=2");
     assert_contains(&output, "ends a soft limit");
     assert_contains(&output, "tenant close-period");
-}
-
-#[test]
-fn a_period_cannot_be_closed_before_the_upgrade_is_complete() {
-    let cluster = selling("  protocol_max: 8\n");
-    assert_fails(&cluster.run(&["tenant", "close-period", "acme"]), "need cluster protocol 9");
 }
 
 #[test]
