@@ -28,7 +28,7 @@ pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<AuditTrail> {
     })
 }
 
-/// Nodes before protocol 11 record a secret like any other value.
+/// An entry that an earlier release has stored can contain a secret.
 fn redact(keyring: &Keyring, text: &str) -> String {
     let mut text = secret_scan::redact(keyring, text);
     // A search finds only long secrets.

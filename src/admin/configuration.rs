@@ -7,7 +7,6 @@ mod plan;
 pub mod source;
 pub mod tcp_routes;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use api::config::{
@@ -20,7 +19,6 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use config::alias::spell_for_protocol;
 use config::gateway::GatewayConfiguration;
 use control::monitor::drift::ContentIds;
 use control::revisions;
@@ -66,11 +64,10 @@ pub async fn get(
         ("application/json", admin.offload.run(Lane::Reports, to_json).await?)
     } else {
         let to_yaml = move || {
-            let yaml = match redacted_for(&principal, &revision)? {
+            Ok(match redacted_for(&principal, &revision)? {
                 Some(document) => config::export::to_yaml(&document),
                 None => VerifiedSource::of_revision(&revision)?.into_yaml(),
-            };
-            Ok(spell_for_protocol(&yaml, view.protocol).map(Cow::into_owned).unwrap_or(yaml))
+            })
         };
         ("application/yaml", admin.offload.run(Lane::Configuration, to_yaml).await?)
     };

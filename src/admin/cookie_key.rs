@@ -6,8 +6,6 @@ use api::keys::CookieKeyRotated;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use state::UPGRADE_ALL;
-use state::command::Command;
 use state::keyring::KeyringChange;
 use state::secret::SecretKey;
 
@@ -20,7 +18,7 @@ pub async fn rotate(
     State(admin): State<Arc<AdminState>>,
     body: Bytes,
 ) -> Result<Json<CookieKeyRotated>, AdminRejection> {
-    // Clients of released versions may send any body, such as `null`.
+    // Any other body, such as `null`, is ignored.
     if dry_run::is_in_body(&body) {
         return Err(dry_run::unsupported());
     }
@@ -29,12 +27,6 @@ pub async fn rotate(
     let mut bytes = [0; 16];
     admin.world.rng.fill(&mut bytes);
     let change = KeyringChange::RotateCookieKey(SecretKey::new(bytes));
-    let required = Command::Keyring(change.clone()).protocol();
-    if admin.replica.view().protocol < required {
-        return Err(AdminRejection::conflict(format!(
-            "Rotating the cookie key requires protocol {required} on every node: {UPGRADE_ALL}"
-        )));
-    }
     let applied = admin.replica.change_keyring(change).await;
     let applied =
         applied.map_err(|error| AdminRejection::proposal(&error, "It is safe to rotate the key again."))?;

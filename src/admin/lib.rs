@@ -101,8 +101,7 @@ pub struct AdminState {
 }
 
 impl AdminState {
-    /// Call this before a check of the cluster's protocol, which would blame older nodes if there is no
-    /// cluster.
+    /// Fails on a node that has neither bootstrapped nor joined a cluster.
     fn require_cluster(&self) -> Result<(), AdminRejection> {
         if self.replica.view().cluster_id.is_none() {
             return Err(AdminRejection::conflict(NO_CLUSTER));

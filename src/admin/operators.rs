@@ -9,8 +9,6 @@ use auth::api_key;
 use axum::Json;
 use axum::extract::{Path, State};
 use config::ids::{BadName, IssuerName, TeamName};
-use config::protocol::{Feature, ProtocolVersion};
-use state::UPGRADE_ALL;
 use state::keyring::KeyringChange;
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
 use state::view::View;
@@ -33,10 +31,6 @@ enum OperatorError {
          or roll it back first."
     )]
     TrialInProgress,
-    #[error("Nodes of an older version would accept the operator's token as an API key: {UPGRADE_ALL}")]
-    OldProtocol,
-    #[error("Nodes of an older version do not know the role {0}: {UPGRADE_ALL}")]
-    UnknownRole(Role),
     #[error("Operator \"{0}\" already exists. To replace it, run `quorumgate operator remove {0}` first.")]
     NameTaken(String),
     #[error(
@@ -89,7 +83,7 @@ pub async fn add(
     let warnings = keys::scopes::warnings(&admin.replica.view(), &scopes);
     let change = match operator.role {
         Role::Provisioner => KeyringChange::AddProvisioner(Box::new(operator), scopes),
-        _ => OperatorChange::Add(operator).for_protocol(admin.replica.view().protocol),
+        _ => KeyringChange::Operator(OperatorChange::Add(operator)),
     };
     let unconfirmed = commit(&admin, change).await?;
     Ok(Json(OperatorAdded { name: request.name, token, with, warnings, unconfirmed }))
@@ -102,12 +96,6 @@ fn bad_name(kind: &'static str) -> impl FnOnce(BadName) -> AdminRejection {
 fn check_conflicts(view: &View, operator: &Operator) -> Result<(), OperatorError> {
     if matches!(operator.external, Some(ExternalCredential::Claim { .. })) && view.trial.is_some() {
         return Err(OperatorError::TrialInProgress);
-    }
-    if !view.protocol.supports(Feature::Operators) {
-        return Err(OperatorError::OldProtocol);
-    }
-    if !operator.role.exists_in(view.protocol) {
-        return Err(OperatorError::UnknownRole(operator.role));
     }
     if view.keyring.operator(&operator.name).is_some() {
         return Err(OperatorError::NameTaken(operator.name.as_str().to_owned()));
@@ -128,7 +116,7 @@ pub async fn remove(
     let operator = OperatorName::parse(&name).map_err(AdminRejection::invalid)?;
     // The removal is proposed regardless, because this node's view may lag.
     let existed = admin.replica.view().keyring.operator(&operator).is_some();
-    let change = OperatorChange::Remove(operator).for_protocol(admin.replica.view().protocol);
+    let change = KeyringChange::Operator(OperatorChange::Remove(operator));
     let unconfirmed = commit(&admin, change).await?;
     if !existed {
         return Err(AdminRejection::not_found(OperatorError::NotFound(name)));

@@ -16,10 +16,8 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use config::amount::{BadAmount, Unit};
 use config::ids::QuotaName;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
-use state::UPGRADE_ALL;
 use state::accounts::{self, AccountId, Accounts, AdjustError, Adjustment, AdjustmentKind};
 use state::ids::LimitId;
 use state::key::limit_id;
@@ -51,11 +49,6 @@ pub(super) enum QuotaError {
     Amount { amount: String, unit: Unit, cause: BadAmount },
     #[error("The amount must be greater than 0.")]
     Zero,
-    #[error(
-        "Voiding a grant requires cluster protocol {protocol}: {UPGRADE_ALL}.",
-        protocol = Feature::Billing.since()
-    )]
-    OldProtocol,
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
@@ -75,8 +68,7 @@ impl From<QuotaError> for AdminRejection {
                 | AdjustError::TooManyIds
                 | AdjustError::TooManyAccounts
                 | AdjustError::Expired,
-            )
-            | QuotaError::OldProtocol => StatusCode::CONFLICT,
+            ) => StatusCode::CONFLICT,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
         Self::new(status, error)
@@ -162,10 +154,8 @@ async fn recall_leases(admin: &AdminState, quota: LimitId, id: &str) {
     let mut accounts = admin.replica.accounts();
     let Some(account) = leased_account(&accounts.borrow(), quota, id) else { return };
 
-    if admin.replica.view().protocol.supports(Feature::CreditPrefetch) {
-        // If the cluster cannot commit, the void fails too, and reports why.
-        let _ = admin.replica.recall_prefetch(account).await;
-    }
+    // If the cluster cannot commit, the void fails too, and reports why.
+    let _ = admin.replica.recall_prefetch(account).await;
     let _ = accounts.wait_for(|accounts| leased_account(accounts, quota, id).is_none()).await;
 }
 
@@ -212,9 +202,6 @@ fn check_id(id: &str) -> Result<(), QuotaError> {
 fn prepare_void(view: &View, accounts: &Accounts, name: &QuotaName, id: &str) -> Result<LimitId, QuotaError> {
     check_id(id)?;
     let quotas = calendar_quotas(view, accounts, Some(name))?.into_keys();
-    if !view.protocol.supports(Feature::Billing) {
-        return Err(QuotaError::OldProtocol);
-    }
 
     // Prefer the quota that has the grant, and then the configured one.
     let configured = configured_quota(view, name).map(limit_id);

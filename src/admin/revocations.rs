@@ -203,7 +203,7 @@ fn target(
     Ok(RevocationTarget { issuer, scope: whose })
 }
 
-/// Whether a stored ID is a secret or a whole JWT. Nodes before protocol 11 store those like any other ID.
+/// Whether a stored ID is a secret or a whole JWT. An earlier release may have stored one.
 fn is_credential(keyring: &Keyring, id: &str) -> bool {
     pasted::has_token(id) || secret_scan::in_credential(keyring, id).is_some()
 }
@@ -312,7 +312,8 @@ mod tests {
 
     fn read(document: &GatewayConfiguration, now: UnixMs, body: &str) -> Result<KeyringChange, String> {
         let request = serde_json::from_str(body).map_err(|error| error.to_string())?;
-        to_change(document, TimeRange::exactly(now), &request).map_err(|error| error.to_string())
+        to_change(document, TimeRange { earliest: now, latest: now }, &request)
+            .map_err(|error| error.to_string())
     }
 
     fn revoke(body: Value) -> Result<(RevocationTarget, u64, u64), String> {

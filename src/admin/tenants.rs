@@ -24,9 +24,7 @@ use api::tenants::{
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
 use state::tenants::{Suspension, TenantWrite, TenantsChange};
-use state::view::View;
 
 use self::context::TenantContext;
 use self::error::TenantError;
@@ -228,9 +226,6 @@ async fn commit_import(
     let mut unconfirmed = BTreeSet::new();
     for change in changes {
         let count = change.ids().len();
-        let view = admin.replica.view();
-        let change = for_cluster_protocol(change, &view);
-
         let applied = admin.replica.change_tenants(change).await.map_err(|error| {
             let mut rejection = AdminRejection::proposal(&error, "It is safe to repeat the request.");
             // A repeated request would no longer report what these tenants have lost.
@@ -245,16 +240,4 @@ async fn commit_import(
     }
 
     Ok(Json(TenantsSet { set, unconfirmed: unconfirmed.into_iter().collect(), ..report }))
-}
-
-/// Turns a merge into whole records if the cluster's protocol cannot log it. Such records overwrite
-/// concurrent changes, so call this just before the proposal.
-fn for_cluster_protocol(change: TenantsChange, view: &View) -> TenantsChange {
-    let TenantsChange::Merge(updates) = &change else { return change };
-    if view.protocol.supports(Feature::Billing) {
-        return change;
-    }
-
-    let document = view.configuration.clone().unwrap_or_default();
-    TenantsChange::set(updates.iter().map(|update| update.merge(&view.tenants, &document)).collect())
 }

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use config::protocol::{Feature, ProtocolVersion};
 use control::clocks::TimeRange;
 use state::times::FAILOVER_MAX;
 use tokio::time::timeout;
@@ -19,11 +18,9 @@ const UNCERTAINTY_MAX: Duration = Duration::from_secs(60);
 
 /// The time according to a majority of the voters.
 pub async fn now(admin: &AdminState) -> Result<TimeRange, AdminRejection> {
+    admin.require_cluster()?;
+
     let clock = &admin.world.clock;
-    // Under older protocols, nodes do not report their clocks.
-    if !admin.replica.view().protocol.supports(Feature::Accounts) {
-        return Ok(TimeRange::exactly(clock.wall()));
-    }
     // A new leader has no reports yet.
     let query = async {
         loop {

@@ -44,7 +44,6 @@ pub struct Status {
     /// The node that responded.
     pub node: NodeIdentity,
     /// Whether a majority of the voters has recently confirmed a leader to this node.
-    #[serde(default)]
     pub quorum: bool,
     /// Time since a leader last confirmed this view. Null if none has since the process started.
     pub view_age_ms: Option<u64>,
@@ -144,7 +143,6 @@ pub struct MemberStatus {
     /// False for a learner and for a non-voter.
     pub voter: bool,
     /// Whether it has `cluster.role: non-voter`. Unlike a learner, it cannot be promoted.
-    #[serde(default)]
     pub non_voter: bool,
     /// The revision that it serves.
     pub serving_revision: Option<u64>,
@@ -351,13 +349,11 @@ pub struct QuotaDecisions {
     /// Requests rejected because no leader could decide.
     pub undecided: u64,
     /// Requests admitted from the node's local share while no leader responded.
-    #[serde(default)]
     pub local_share: u64,
     /// Requests rejected because the ledger had no room for their key.
-    #[serde(rename = "turned_away", default)]
+    #[serde(rename = "turned_away")]
     pub ledger_full: u64,
     /// Requests that the quota would have rejected, had it not been in shadow mode.
-    #[serde(default)]
     pub shadow_rejected: u64,
 }
 

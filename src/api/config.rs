@@ -191,7 +191,7 @@ pub struct Rollout {
     pub untracked: bool,
     /// The number of `listeners` in the active revision.
     pub listeners: usize,
-    /// The protocol that the cluster uses. Versions before 0.4 leave it out.
+    /// The protocol that the cluster uses.
     pub protocol: Option<u16>,
     /// Null unless this node has `admin.controller`.
     pub controller: Option<ControllerState>,
@@ -437,17 +437,11 @@ pub struct RevisionList {
     /// The change that awaits confirmation, if any.
     pub trial: Option<ConfigTrial>,
     /// Whether the node has a quorum. Without one, the list may be out of date.
-    #[serde(default = "assume_quorum")]
     pub quorum: bool,
     /// Milliseconds since a majority last confirmed the node's view.
     pub view_age_ms: Option<u64>,
     /// Newest first.
     pub revisions: Vec<RevisionSummary>,
-}
-
-/// A response without the field is no reason to warn of a stale list.
-fn assume_quorum() -> bool {
-    true
 }
 
 impl From<&StoredRevision> for RevisionSummary {

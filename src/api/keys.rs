@@ -239,7 +239,7 @@ pub struct KeysImported {
     pub unconfirmed: Vec<String>,
     /// Scopes that no route names, tenants that may be misspelled, and secrets that were revoked.
     pub warnings: Vec<String>,
-    /// Set in a dry run, except by older versions.
+    /// Set in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub room: Option<KeyRoom>,
 }

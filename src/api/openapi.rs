@@ -158,7 +158,7 @@ impl OpenApi {
             .with(|settings| settings.definitions_path = "/components/schemas".into());
         let mut requests =
             settings.clone().with(|settings| settings.inline_subschemas = true).into_generator();
-        // Defaults only serve clients of older nodes. This version always sends the field.
+        // Defaults only serve clients that decode the response of another version.
         let without_defaults = RecursiveTransform(|schema: &mut Schema| drop(schema.remove("default")));
         let mut responses = settings.for_serialize().with_transform(without_defaults).into_generator();
 

@@ -252,9 +252,8 @@ pub struct TenantList {
     pub tenants: BTreeMap<String, TenantSettings>,
     /// The number of records in the cluster, regardless of the filter.
     pub count: usize,
-    /// The most records that the cluster can hold. Older versions omit it, and hold 250,000.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub capacity: Option<usize>,
+    /// The most records that the cluster can hold.
+    pub capacity: usize,
     /// Whether more tenants follow. Pass the highest ID in `tenants` and `statuses` as `after` to get them.
     pub is_more: bool,
     /// If requested: the tenants that are suspended, or have a scheduled change or ignored limits.

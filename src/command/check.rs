@@ -9,9 +9,8 @@ use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::cost::Cost;
 use config::diagnostic::{Severity, render, render_at};
-use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
+use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
-use config::protocol::Feature;
 use config::suppression::{self, Suppressions};
 use loader::input::Input;
 use loader::validation::{self, Secrets};
@@ -111,15 +110,13 @@ fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> St
     const MESSAGE: &str = "a crash deducts the reservations of open requests from this quota, so its credit \
                            pays sooner; set `on_crash: forgive`, or `on_crash: deduct` to accept that";
     let suppressions = Suppressions::read(text, &document.routes);
-    let written = quotas_with_written_deduct(text);
 
     let mut warnings = String::new();
     for quota in &document.quotas {
         if !quota.unit.is_money() || quota.overflow.is_none() || !has_reservations(document, &quota.name) {
             continue;
         }
-        if quota.forgives_crashes(Feature::CreditPledges.since()) || written.contains(&quota.name.to_string())
-        {
+        if quota.on_crash.is_some() || quota.forgives_crashes(state::PROTOCOL_MAX) {
             continue;
         }
 

@@ -3,7 +3,6 @@
 mod edit;
 mod import;
 mod key_file;
-pub(super) mod older_node;
 mod room;
 pub(super) mod scopes;
 pub(super) mod selector;

@@ -38,20 +38,16 @@ pub async fn serves(admin: SocketAddr, timeout: Duration) -> bool {
     client::send(admin, &READY.call(), timeout).await.is_ok_and(|reply| reply.value.serves())
 }
 
-/// The result of the startup probe, whether it passes or not. `None` if the node is too old to have one.
-pub async fn startup(admin: AdminAddress, timeout: Duration) -> Result<Option<Readiness>, CommandError> {
+/// The result of the startup probe, whether it passes or not.
+pub async fn startup(admin: AdminAddress, timeout: Duration) -> Result<Readiness, CommandError> {
     let call = STARTUP.call();
     let request = call.request().map_err(CommandError::other)?;
     let (head, body) =
         client::round_trip(admin, &ConnectOptions::default(), request, timeout).await?.into_parts();
 
-    let status = match head.status {
-        StatusCode::NOT_FOUND => return Ok(None),
-        // A failed probe has the same body as one that passes.
-        StatusCode::SERVICE_UNAVAILABLE => StatusCode::OK,
-        status => status,
-    };
-    Ok(Some(call.decode(status, body)?.value))
+    // A failed probe has the same body as one that passes.
+    let status = if head.status == StatusCode::SERVICE_UNAVAILABLE { StatusCode::OK } else { head.status };
+    Ok(call.decode(status, body)?.value)
 }
 
 pub async fn status(admin: SocketAddr, timeout: Duration) -> Result<Status, CommandError> {

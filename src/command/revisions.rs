@@ -117,7 +117,6 @@ impl Diff {
         let before = fetch_yaml(self.admin.address, Some(self.before)).await?;
         let after = fetch_yaml(self.admin.address, self.after).await?;
         let mut changes = differences(&before, &after).map_err(InvalidYaml)?;
-        // Older nodes have neither contracts nor this operation.
         if config::yaml::read_all(&after).is_ok_and(|tree| tree.get("contracts").is_some()) {
             let hashes = async |revision| {
                 let call = LIST_CONTRACTS.with_query(&RevisionQuery { revision });

@@ -10,7 +10,7 @@ use auth::{api_key, secret_scan};
 use gateway_io::note;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
-use super::key::{older_node, selector};
+use super::key::selector;
 use super::print::{self, Format};
 use super::usage::print_warnings;
 use crate::command::error::{CommandError, CommandFailure};
@@ -70,18 +70,10 @@ impl Revoke {
         let admin = self.admin;
         let request = self.into_request().await?;
         let undo = request.undo;
-        if request.token.as_deref().is_some_and(|token| secret_scan::resembles_generated(token.trim()))
-            && undo
-        {
-            older_node::refuse_secret(admin).await?;
-        }
 
         let clock = gateway_io::os::real().clock;
         let sent_ms = clock.wall().0;
-        let reply = match admin.change(&REVOKE.with_body(&request)).await {
-            Err(error) if request.secret.is_some() => return Err(older_node::explain(admin, error).await),
-            reply => reply?,
-        };
+        let reply = admin.change(&REVOKE.with_body(&request)).await?;
         print_reply(format, &reply, |response| confirmation(&request, response) + "\n")?;
 
         print_warnings(&reply.value.warnings);
@@ -114,7 +106,7 @@ impl Revoke {
         let mut request =
             RevokeRequest { issuer, tenant, subject, token, secret: None, issued_until, keep, undo };
 
-        // A node of an older version would record a secret in `token`, but rejects `secret`.
+        // A node may store the value of `token`, but never that of `secret`.
         if token_from_stdin {
             let text = gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
             if let Some(id) = token_id(&text)? {
@@ -170,10 +162,6 @@ fn revoked_keys(response: &RevokeResponse) -> String {
     let count = response.revoked_key_count;
     let more = if count > named.len() { " and others" } else { "" };
     match count {
-        // A node of an older version reports neither keys nor matches.
-        0 if response.matched.is_empty() && response.warnings.is_empty() => {
-            ", API keys and client certificates".to_owned()
-        }
         0 => " and client certificates. It had no API key to revoke".to_owned(),
         _ => format!(" and client certificates, and {count} API key(s): {}{more}", named.join(", ")),
     }

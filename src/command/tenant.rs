@@ -4,7 +4,6 @@
 mod close_period;
 mod import;
 mod list;
-mod older_node;
 mod render;
 pub(super) mod set;
 
@@ -114,7 +113,9 @@ impl Tenant {
                 let reply =
                     client::send(admin.address, &GET_TENANT.call().path(&tenant), READ_TIMEOUT).await?;
                 print_warnings(&reply.value.warnings);
-                print_reply(format, &reply, |details| render::details(details) + &render::version(details))?;
+                print_reply(format, &reply, |details| {
+                    format!("{}version {}\n", render::details(details), details.version)
+                })?;
                 Ok(ExitCode::SUCCESS)
             }
             TenantCommand::Suspend { tenant, reason, admin } => {

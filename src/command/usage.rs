@@ -67,11 +67,8 @@ impl Usage {
         print_warnings(&list.warnings);
 
         let is_bill = !["current", "all", "never"].contains(&self.period.as_str());
-        // A node of an earlier release sends neither `complete` nor `warnings`.
         let open_rows = list.usage.iter().filter(|row| !row.is_final).count();
-        if list.warnings.is_empty() && !list.quorum {
-            note!("warning: The node has no quorum, so rows may be missing or out of date.");
-        } else if list.warnings.is_empty() && open_rows > 0 && (is_bill || self.csv) {
+        if list.warnings.is_empty() && open_rows > 0 && (is_bill || self.csv) {
             note!("warning: Rows that are not final, and can still change: {open_rows}.");
         }
 

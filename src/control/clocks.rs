@@ -19,10 +19,6 @@ pub struct TimeRange {
 }
 
 impl TimeRange {
-    pub fn exactly(time: UnixMs) -> Self {
-        Self { earliest: time, latest: time }
-    }
-
     /// The time of the voters' last reports. `None` unless a majority has reported.
     pub fn reported(clocks: &VoterClocks) -> Option<Self> {
         let mut known: Vec<UnixMs> = clocks.voters.iter().filter_map(|(_, clock)| *clock).collect();

@@ -16,7 +16,6 @@ mod fan_out;
 pub mod health;
 mod health_watch;
 mod isolation;
-mod legacy;
 mod machine;
 mod memory;
 mod node_report;

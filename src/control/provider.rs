@@ -24,9 +24,8 @@ use auth::login::PostForm;
 use bytes::Bytes;
 use cluster::replica::Replica;
 use config::gateway::GatewayConfiguration;
-use config::identity::{Issuer, JwkMembers, Key, LoginEndpoints};
+use config::identity::{Issuer, Key, LoginEndpoints};
 use config::ids::IssuerName;
-use config::protocol::{Feature, ProtocolVersion};
 use config::web_url::WebUrl;
 use futures_util::future::join_all;
 use gateway_io::outbound::{HttpClient, OutboundError, Service};
@@ -253,11 +252,7 @@ impl Providers {
             return Err(FetchError::NoLoginEndpoints);
         }
         let jwks = jwks::read(&self.get(issuer, &url).await?);
-        let (mut keys, skipped) = jwks.map_err(|error| FetchError::Jwks { url: url.to_string(), error })?;
-        if !self.replica.view().protocol.supports(Feature::FullJwks) {
-            keys.dedup_by(|later, first| later.kid == first.kid);
-            keys.iter_mut().for_each(|key| key.jwk = JwkMembers::default());
-        }
+        let (keys, skipped) = jwks.map_err(|error| FetchError::Jwks { url: url.to_string(), error })?;
         for key in skipped {
             info!(issuer = %issuer.name, %key, "skipping an unusable key of the JWKS");
         }

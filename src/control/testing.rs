@@ -1,8 +1,6 @@
 //! The replicated state of a cluster with one node, for tests of the code that reads accounts.
 
 use config::ids::{NodeName, TenantId};
-use config::protocol::Feature;
-use state::State;
 use state::accounts::{
     AccountCommand, AccountId, Accounts, AccountsChange, CalendarChange, HolderId, Label, Minute,
     Registration, Report, ReportItem,
@@ -13,6 +11,7 @@ use state::key::tenant_hash;
 use state::secret::SecretKey;
 use state::tenants::{TenantRecord, TenantsChange};
 use state::view::{View, ViewMember};
+use state::{PROTOCOL_MAX, State};
 
 const SECRET: [u8; 16] = [7; 16];
 const NODE: RaftId = RaftId::BOOTSTRAP;
@@ -50,10 +49,11 @@ impl TestCluster {
         let address = "127.0.0.1:1".to_owned();
         let secret = SecretKey::new(SECRET);
         let member = ViewMember { raft_id: NODE, name: name.clone(), address: address.clone(), voter: true };
-        let view = View { secret: Some(secret), members: vec![member], ..View::default() };
+        let view =
+            View { protocol: PROTOCOL_MAX, secret: Some(secret), members: vec![member], ..View::default() };
         let mut cluster = Self { state: State::default(), index: 0, reports: 0, view };
         cluster.apply(&Command::Bootstrap { cluster_id: 1, secret, founder: Member { name, address } });
-        cluster.apply(&Command::SetProtocol(Feature::Billing.since()));
+        cluster.apply(&Command::SetProtocol(PROTOCOL_MAX));
         cluster.configure(configuration);
         cluster.advance("2026-01-10");
         cluster.send(AccountCommand::Register(Registration { node: NODE, nonce: 1, replaces: None }));

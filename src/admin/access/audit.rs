@@ -18,7 +18,6 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::printable;
-use config::protocol::{Feature, ProtocolVersion};
 use config::redaction::REDACTED;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
@@ -198,9 +197,7 @@ async fn try_handle(
     }
 
     let response = next.run(Request::from_parts(head, body.into())).await;
-    let can_amend = is_recorded && admin.replica.view().protocol.supports(Feature::FairAuditTrail);
-    let reason = reason_to_record(operation, &response, can_amend);
-    if let Some(reason) = reason {
+    if let Some(reason) = reason_to_record(operation, &response, is_recorded) {
         entry.record_rejection(&reason).await;
     }
     Ok(response)
@@ -235,9 +232,9 @@ async fn describe_import(
     }
 }
 
-/// Why the handler rejected a request, if that belongs in the audit trail. `can_amend`: the request already
-/// has an entry, and the cluster can mark it as rejected.
-fn reason_to_record(operation: &Description, response: &Response, can_amend: bool) -> Option<String> {
+/// Why the handler rejected a request, if that belongs in the audit trail. `is_recorded`: the request already
+/// has an entry, which is then marked as rejected.
+fn reason_to_record(operation: &Description, response: &Response, is_recorded: bool) -> Option<String> {
     let status = response.status();
     let rejection = response.extensions().get::<AdminRejection>();
     if let Some(rejection) = rejection
@@ -250,7 +247,7 @@ fn reason_to_record(operation: &Description, response: &Response, can_amend: boo
         AuditedErrors::Invalid => REJECTED.contains(&status),
         AuditedErrors::All | AuditedErrors::AllWithDetail => status.is_client_error(),
     };
-    if !can_amend || !is_rejected {
+    if !is_recorded || !is_rejected {
         return None;
     }
 
@@ -380,9 +377,7 @@ impl<'a> Entry<'a> {
 
     async fn record(&self, refused: Option<String>) -> Result<(), ProposeError> {
         tracing::info!(by = self.act.by, request = self.act.what, refused, "audit");
-        if self.admin.replica.view().cluster_id.is_none()
-            || !self.admin.replica.view().protocol.supports(Feature::Operators)
-        {
+        if self.admin.replica.view().cluster_id.is_none() {
             return Ok(());
         }
         self.admin.replica.record_audit(AuditEntry { refused, ..self.act.clone() }).await.map(drop)

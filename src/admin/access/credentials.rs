@@ -107,6 +107,7 @@ mod tests {
     use config::ids::{NodeName, TeamName};
     use state::State;
     use state::command::{Command, Outcome};
+    use state::keyring::KeyringChange;
     use state::keyring::operators::{OperatorChange, OperatorName, Role};
     use state::members::Member;
 
@@ -164,8 +165,9 @@ mod tests {
             1,
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
         );
-        for (index, operator) in (2..).zip(operators) {
-            let command = Command::Keyring(OperatorChange::Add(operator).for_protocol(3));
+        state.apply(2, 1, &Command::SetProtocol(state::PROTOCOL_MAX));
+        for (index, operator) in (3..).zip(operators) {
+            let command = Command::Keyring(KeyringChange::Operator(OperatorChange::Add(operator)));
             assert_eq!(state.apply(index, 1, &command), Outcome::Keyring(Ok(index)));
         }
         state.keyring().clone()

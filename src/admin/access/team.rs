@@ -163,7 +163,7 @@ pub enum Violation {
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
 
-/// A quarter of each limit that all teams share, in a cluster of any protocol.
+/// A quarter of each limit that all teams share.
 const SHARES: [(&str, usize); 6] = [
     ("routes", GatewayConfiguration::ROUTES_MAX / 4),
     ("upstreams", 250),

@@ -11,16 +11,13 @@ use api::config::{ChangeOptions, ConfigApplied, ConfigPlan, MemoryPlan};
 use api::contracts::OperationChange;
 use api::operators::Role;
 use cluster::replica::Applied;
-use config::alias::spell_for_protocol;
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
-use config::protocol::{Feature, ProtocolVersion};
 use config::units::{BadUnit, Percentage};
 use control::monitor::Monitor;
 use control::revisions::losses::{Losses, keep_history};
 use control::revisions::{self, MESSAGE_CHARS_MAX, renames};
 use openapi::contract::store::ContractSet;
-use state::UPGRADE_ALL;
 use state::accounts::Accounts;
 use state::command::ConfigChangeError;
 use state::ids::Revision;
@@ -67,13 +64,6 @@ enum Conflict {
         "The change was not applied, because concurrent changes overtook it {ATTEMPTS_MAX} times. Try again."
     )]
     Overtaken,
-    #[error(
-        "The configuration uses {}, which nodes of an older version would ignore: {UPGRADE_ALL}",
-        .0.join(", ")
-    )]
-    UnsupportedKeys(Vec<String>),
-    #[error("Nodes of an older version do not support `--if-changed` (content_id): {UPGRADE_ALL}")]
-    UnsupportedContentId,
     #[error(transparent)]
     PlanInUse(#[from] tenants::PlanInUse),
     #[error(
@@ -351,7 +341,7 @@ struct Checked {
     operations: Vec<OperationChange>,
     losses: Losses,
     memory: MemoryPlan,
-    /// The YAML to store, with key names that every node of the cluster can parse.
+    /// The YAML to store.
     text: Option<String>,
     warnings: Vec<String>,
     tenants_with_records: Vec<String>,
@@ -368,11 +358,6 @@ impl Checked {
         now: world::UnixMs,
     ) -> Result<Self, AdminRejection> {
         check_cluster_state(&view, &document, change.is_canary()).map_err(AdminRejection::conflict)?;
-        if matches!(change.lasting, ChangeKind::Tracked(_))
-            && !view.protocol.supports(Feature::TrackedChanges)
-        {
-            return Err(AdminRejection::conflict(Conflict::UnsupportedContentId));
-        }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
 
         let active = view.configuration.clone().unwrap_or_default();
@@ -383,21 +368,8 @@ impl Checked {
         warnings.extend(forecast.warning);
         let memory = forecast.plan;
 
-        let mut text = None;
-        if keeps_text && let Some(source) = change.source.text() {
-            match spell_for_protocol(source, view.protocol) {
-                Some(spelled) if spelled.len() > RevisionNote::TEXT_BYTES_MAX => {}
-                Some(spelled) => text = Some(spelled.into_owned()),
-                None => {
-                    let warning = "Comments and layout are not stored, because the YAML uses syntax that \
-                                   older nodes of this cluster cannot parse.";
-                    warnings.push(warning.to_owned());
-                }
-            }
-        }
-
+        let text = if keeps_text { change.source.text().map(str::to_owned) } else { None };
         let tenants_with_records = tenants::overridden_by_records(&view, &document, &mut warnings);
-        contracts::check_protocol(&view, &document, &contracts)?;
         let operations = contracts::changes(&view, &document, &contracts, now);
         Ok(Self {
             view,
@@ -434,21 +406,12 @@ impl Checked {
     }
 }
 
-/// Checks `document` against the cluster's protocol version, its tenant records and, for a canary, the
-/// baseline revision.
+/// Checks `document` against the cluster's tenant records and, for a canary, the baseline revision.
 fn check_cluster_state(
     view: &View,
     document: &GatewayConfiguration,
     is_canary: bool,
 ) -> Result<(), Conflict> {
-    let unsupported = if view.protocol < state::PROTOCOL_MAX {
-        document.keys_newer_than(view.protocol)
-    } else {
-        Vec::new()
-    };
-    if !unsupported.is_empty() {
-        return Err(Conflict::UnsupportedKeys(unsupported.iter().map(ToString::to_string).collect()));
-    }
     tenants::check_plans(view, document)?;
     if is_canary
         && let Ok(baseline) =

@@ -81,25 +81,6 @@ fn compare(
     Some(changes.into_iter().map(|changes| OperationChange::new(old.name.as_str(), changes)).collect())
 }
 
-/// Rejects a document that some node of the cluster is too old to compile.
-pub fn check_protocol(
-    view: &View,
-    after: &GatewayConfiguration,
-    compiled: &ContractSet,
-) -> Result<(), AdminRejection> {
-    let is_stored =
-        |it: &Contract| it.sha256.as_ref().is_some_and(|hash| view.contracts.chunks(hash).is_some());
-    let is_too_new =
-        |it: &&Contract| !is_stored(it) && compiled.get(it).is_ok_and(|it| it.since_protocol > view.protocol);
-    after.contracts.iter().find(is_too_new).map_or(Ok(()), |contract| {
-        Err(AdminRejection::conflict(format!(
-            "Older nodes cannot read the document of contract {}, because it is not strictly valid OpenAPI \
-             3.0 or 3.1. Finish the upgrade of the cluster first.",
-            contract.name
-        )))
-    })
-}
-
 /// Fills in the recent callers, and warns if some may be missing.
 pub async fn add_callers(admin: &AdminState, changes: &mut [OperationChange]) -> Option<String> {
     let unreachable = Vec::from_iter(admin.monitor.add_callers(changes).await).join(", ");

@@ -46,11 +46,10 @@ impl VerifiedSource {
             let ConfigSource { document, text, contracts } =
                 serde_json::from_str(&body).map_err(AdminRejection::invalid)?;
             drop(body);
-            let mut document = without_published(validated(document)?);
+            let document = without_published(validated(document)?);
             let Some(text) = text else { return Ok(Self { contracts, ..Self::without_text(document) }) };
             let mismatch = "`text` does not describe the configuration in `document`. Nothing was changed.";
-            let key_files =
-                verify_submitted(&text, &mut document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
+            let key_files = verify(&text, &document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
             return Ok(Self { contracts, ..Self::verified(document, text, key_files) });
         }
         match config::gateway::parse(&body) {
@@ -181,16 +180,6 @@ pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     compare(config::gateway::parse(text).ok()?.value, document)
 }
 
-/// As [`verify`], for a request. The CLI of 0.4.0 and earlier omits `on_crash: deduct` from `document`, so
-/// that value is taken from `text`.
-fn verify_submitted(text: &str, document: &mut GatewayConfiguration) -> Option<KeyFiles> {
-    let parsed = config::gateway::parse(text).ok()?.value;
-    for (quota, written) in document.quotas.iter_mut().zip(&parsed.quotas) {
-        quota.on_crash = quota.on_crash.or(written.on_crash);
-    }
-    compare(parsed, document)
-}
-
 /// As [`verify`], for a stored revision, in which a node has resolved each `renamed_from`.
 fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let mut parsed = config::gateway::parse(text).ok()?.value;
@@ -311,12 +300,10 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
     #[test]
     fn a_deduct_that_an_older_release_has_left_only_in_the_yaml_is_kept() {
         let text = format!("{TEXT}quotas: {{q: {{key: tenant, limit: 0, period: never, on_crash: deduct}}}}");
-        let written = config::gateway::parse(&text).expect("valid").value;
-        let mut sent = written.clone();
-        sent.quotas[0].on_crash = None;
+        let mut stored = config::gateway::parse(&text).expect("valid").value;
+        stored.quotas[0].on_crash = None;
 
-        assert!(verify_stored(&text, &sent).is_some());
-        assert_eq!(*submit(sent, &text).expect("they agree").document(), written);
+        assert!(verify_stored(&text, &stored).is_some());
     }
 
     #[test]

@@ -47,7 +47,7 @@ function caveats({ points, started_ms, unreachable }) {
   const starts = Object.entries(started_ms).map(([node, ms]) => `${node} at ${clock(ms)}`);
   return [
     incomplete ? warning(`Requests may be missing in ${plural(incomplete, "minute")}, in which a node had more tenants than it can keep. The access log has every request.`) : null,
-    unreachable.length ? warning(`Without ${unreachable.join(", ")}, which did not respond or runs an older version.`) : null,
+    unreachable.length ? warning(`Without ${unreachable.join(", ")}, which did not respond.`) : null,
     starts.length ? hint(`A node has no data from before its start: ${starts.join(", ")}.`) : null,
   ];
 }

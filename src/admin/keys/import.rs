@@ -8,8 +8,6 @@ use api::tenants::DryRunQuery;
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Query, State};
-use config::protocol::{Feature, ProtocolVersion};
-use state::UPGRADE_ALL;
 use state::keyring::{ApiKey, KeyCapacity, KeyringChange, KeyringError};
 use state::view::View;
 use world::UnixMs;
@@ -27,8 +25,6 @@ use crate::{AdminState, time};
 enum KeyImportError {
     #[error("One request can import at most {} API keys.", KeyImport::KEYS_MAX)]
     TooMany,
-    #[error("Nodes of an older version cannot import many API keys at once: {UPGRADE_ALL}")]
-    OldProtocol,
     #[error("API key {name:?} is not valid: {cause}")]
     Key { name: String, cause: InvalidKey },
     #[error("The import does not fit into the cluster, which has {used} API keys. {cause}")]
@@ -41,8 +37,6 @@ pub async fn import(
     principal: Principal,
     JsonBody(request): JsonBody<KeyImport>,
 ) -> Result<Json<KeysImported>, AdminRejection> {
-    admin.require_cluster()?;
-
     let now = time::of_issue(&admin, false).await?;
     let view = admin.replica.view();
     let validate = move || prepare(&principal, &view, request, now);
@@ -61,9 +55,6 @@ fn prepare(
     request: KeyImport,
     now: UnixMs,
 ) -> Result<(Vec<ApiKey>, KeysImported), AdminRejection> {
-    if !view.protocol.supports(Feature::KeyImports) {
-        return Err(AdminRejection::conflict(KeyImportError::OldProtocol));
-    }
     if request.keys.len() > KeyImport::KEYS_MAX {
         return Err(AdminRejection::invalid(KeyImportError::TooMany));
     }
@@ -106,7 +97,7 @@ fn room(view: &View, keys: &[ApiKey]) -> KeyRoom {
     let tenants = keys.iter().filter_map(|key| key.tenant.as_ref()).filter(|id| keyring.has_keys_of(id));
     let existing = keys.iter().filter(|key| keyring.key(&key.name).is_some());
     KeyRoom {
-        capacity: KeyCapacity::of(view.protocol).0,
+        capacity: KeyCapacity::MAX.0,
         used: keyring.key_count(),
         used_by_tenant: tenants.map(|id| (id.to_string(), keyring.key_count_of(id))).collect(),
         existing: existing.map(|key| key.name.to_string()).collect(),
@@ -142,15 +133,5 @@ mod tests {
         ] {
             assert_eq!(parse_expiry(text.to_owned()).ok(), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn an_import_waits_for_the_protocol_switch() {
-        let since = Feature::KeyImports.since();
-        let is_accepted = |protocol| {
-            let view = View { protocol, ..View::default() };
-            prepare(&Principal::default(), &view, KeyImport::default(), UnixMs(1)).is_ok()
-        };
-        assert_eq!([since - 1, since].map(is_accepted), [false, true]);
     }
 }

@@ -30,9 +30,7 @@ pub(super) fn matching_keys<'k>(keyring: &'k Keyring, query: &KeyQuery) -> Keys<
         None => Box::new(keyring.keys_from(start)),
     };
 
-    // Below protocol 4, operators are stored as keys.
-    let keys = keys.take_while(move |key| key.name.as_str().starts_with(&prefix));
-    Box::new(keys.filter(|key| key.operator().is_none()))
+    Box::new(keys.take_while(move |key| key.name.as_str().starts_with(&prefix)))
 }
 
 #[cfg(test)]
@@ -56,9 +54,9 @@ mod tests {
             replaced: None,
             last_used: None,
         };
-        let keys = [("c", "x"), ("b2", "y"), ("b1", "x"), ("b", "x"), ("a", "y"), ("operator.ann", "")];
+        let keys = [("c", "x"), ("b2", "y"), ("b1", "x"), ("b", "x"), ("a", "y")];
         let keys: Vec<ApiKey> = (0..).zip(keys).map(key).collect();
-        let keyring = Keyring::default().with_imported(&keys, 3).expect("they fit");
+        let keyring = Keyring::default().with_imported(&keys, state::PROTOCOL_MAX).expect("they fit");
 
         for (query, expected) in [
             ("", "a b b1 b2 c"),

@@ -1,8 +1,7 @@
 //! Keeps an import from silently making a revoked secret work again. Pure.
 
 use api::operators::Role;
-use config::protocol::{Feature, ProtocolVersion};
-use state::keyring::{ApiKey, RevocationScope};
+use state::keyring::ApiKey;
 use state::view::View;
 
 use crate::access::Principal;
@@ -18,7 +17,7 @@ pub(super) fn check(
     keys: &[ApiKey],
 ) -> Result<Option<String>, AdminRejection> {
     let mut revoked = keys.iter().filter(|key| view.keyring.is_revoked(&key.hash));
-    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(unremembered(view, keys)) };
+    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(None) };
 
     if principal.role == Role::Provisioner {
         return Err(AdminRejection::forbidden(format!(
@@ -31,22 +30,4 @@ pub(super) fn check(
          import. If it has leaked, run `quorumgate key rotate {name} --overlap 0s`.",
         1 + revoked.count()
     )))
-}
-
-/// An older protocol forgets the secret of a deleted key, so only the revocation of its tenant is left.
-fn unremembered(view: &View, keys: &[ApiKey]) -> Option<String> {
-    if view.protocol.supports(Feature::KeyLifecycle) {
-        return None;
-    }
-
-    let tenant = view.keyring.revocations().find_map(|(target, ..)| match &target.scope {
-        RevocationScope::Tenant(tenant) if target.issuer.is_none() => {
-            keys.iter().filter_map(|key| key.tenant.as_ref()).find(|id| *id == tenant)
-        }
-        _ => None,
-    })?;
-    Some(format!(
-        "The credentials of tenant {tenant} were revoked. If an imported secret is from before that, it \
-         works again."
-    ))
 }

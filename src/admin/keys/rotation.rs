@@ -42,8 +42,8 @@ pub async fn rotate(
     let duration = requested.unwrap_or_default();
     let now = time::of_issue(&admin, !duration.is_zero()).await?;
 
-    // A rotation that is dated at the end of the running overlap drops the previous secret, in every protocol
-    // version. It would fail if the key has expired by then.
+    // A rotation that is dated at the end of the running overlap drops the previous secret. It would fail if
+    // the key has expired by then.
     let ends_overlap = request.again && requested == Some(Duration::ZERO);
     let dated = match running_overlap(&admin, &key_name, now) {
         Some(overlap) if ends_overlap && !overlap.outlasts_key => overlap.until,

@@ -2,7 +2,6 @@
 
 use axum::http::StatusCode;
 use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
 use state::keyring::{Keyring, KeyringChange, RevocationScope, RevocationTarget};
 
 use crate::AdminState;
@@ -31,9 +30,6 @@ pub(super) async fn revoke_remaining_keys(
     // A view from before the revocation may lack keys that it covers.
     if !view.keyring.revocations().any(|(stored, until, _)| *stored == revoked && until >= issued_until) {
         return Err(incomplete(&tenant, "This node has not applied it yet."));
-    }
-    if !view.protocol.supports(Feature::MillionTenants) {
-        return Ok(None);
     }
 
     let id = tenant.clone();

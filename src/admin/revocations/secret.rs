@@ -3,8 +3,6 @@
 use api::revocations::{RevokeRequest, RevokeResponse};
 use api::{Matched, MatchedKind};
 use auth::secret_scan;
-use config::protocol::{Feature, ProtocolVersion};
-use state::UPGRADE_ALL;
 use state::keyring::{Keyring, KeyringChange};
 use state::view::View;
 use world::UnixMs;
@@ -44,12 +42,6 @@ pub(super) fn prepare(
 ) -> Result<(KeyringChange, RevokeResponse), AdminRejection> {
     let (key, hash) = keys::by_secret(&view.keyring, secret)?;
     let name = &key.name;
-    if !view.protocol.supports(Feature::KeyLifecycle) {
-        return Err(AdminRejection::conflict(format!(
-            "This is a secret of API key {name}, and it was NOT revoked. To stop it now, run `quorumgate key \
-             delete {name}`. Nodes of an older version cannot revoke a single secret: {UPGRADE_ALL}."
-        )));
-    }
 
     let mut response = RevokeResponse {
         at_ms: Some(now.0),
@@ -83,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mixed_cluster_names_the_key_and_how_to_stop_it() {
+    fn the_response_names_the_key_of_the_secret() {
         let key = ApiKey {
             name: KeyName::parse("ci").expect("a name"),
             tenant: None,
@@ -97,14 +89,12 @@ mod tests {
         let founder = Member { name: NodeName::parse("n").expect("a name"), address: "n:1".to_owned() };
         let mut state = State::default();
         state.apply(1, 1, &Command::Bootstrap { cluster_id: 1, secret: SecretKey::new([7; 16]), founder });
-        state.apply(2, 1, &Command::Keyring(KeyringChange::Create(key)));
-        let revoke = |protocol| {
-            let view = View { protocol, keyring: state.keyring().clone(), ..View::default() };
-            prepare(&view, "leaked", UnixMs(2)).map(|(_, response)| response.revoked_keys)
-        };
+        state.apply(2, 1, &Command::SetProtocol(state::PROTOCOL_MAX));
+        state.apply(3, 1, &Command::Keyring(KeyringChange::Create(key)));
+        let view = View { keyring: state.keyring().clone(), ..View::default() };
 
-        let since = Feature::KeyLifecycle.since();
-        assert!(revoke(since - 1).is_err_and(|error| error.detail.contains("`quorumgate key delete ci`")));
-        assert_eq!(revoke(since), Ok(vec!["ci".to_owned()]));
+        let (_, response) = prepare(&view, "leaked", UnixMs(2)).expect("a key has this secret");
+
+        assert_eq!(response.revoked_keys, ["ci"]);
     }
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::tenants::{ClosePeriod, ClosedQuotaPeriod, PeriodsClosed, TenantPatches};
 use config::ids::{QuotaName, TenantId};
 use config::period::PeriodKind;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota};
 use state::accounts::{AccountId, Accounts, Minute};
 use state::ids::LimitId;
@@ -64,9 +63,6 @@ fn validate(
     tenant: TenantId,
     request: ClosePeriod,
 ) -> Result<PeriodClosure, TenantError> {
-    if !context.view.protocol.supports(Feature::Subscriptions) {
-        return Err(TenantError::ClosureUnsupported);
-    }
     if request.id.as_ref().is_some_and(|id| id.is_empty() || id.len() > PeriodClosure::ID_BYTES_MAX) {
         return Err(TenantError::BadClosureId);
     }

@@ -3,8 +3,6 @@
 use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
 use config::ids::{BadName, QuotaName, TenantId};
-use config::protocol::Feature;
-use state::UPGRADE_ALL;
 use state::tenants::{PeriodClosure, Suspension, TenantsError};
 
 use crate::rejection::AdminRejection;
@@ -18,8 +16,6 @@ pub(super) enum TenantError {
          first, because a rollback would remove them."
     )]
     DependsOnTrial(u64),
-    #[error("{0} need cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
-    OldProtocol(&'static str),
     #[error(transparent)]
     Rejected(#[from] TenantsError),
     #[error(
@@ -79,11 +75,6 @@ pub(super) enum TenantError {
     #[error("The ID must have 1 to {} bytes.", PeriodClosure::ID_BYTES_MAX)]
     BadClosureId,
     #[error(
-        "Closed periods need cluster protocol {protocol}: {UPGRADE_ALL}.",
-        protocol = Feature::Subscriptions.since()
-    )]
-    ClosureUnsupported,
-    #[error(
         "The period was closed, but this node has not applied that yet. Repeat the request to see the result."
     )]
     ClosureNotVisible,
@@ -95,12 +86,10 @@ impl From<TenantError> for AdminRejection {
             TenantError::NotFound(_) | TenantError::NotScheduled(_) => StatusCode::NOT_FOUND,
             TenantError::NoConfiguration
             | TenantError::DependsOnTrial(_)
-            | TenantError::OldProtocol(_)
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
             | TenantError::NoCalendar
             | TenantError::NoBillingPeriod
-            | TenantError::ClosureUnsupported
             | TenantError::NoPeriod => StatusCode::CONFLICT,
             TenantError::Time(_) | TenantError::UnusedPeriod => StatusCode::BAD_REQUEST,
             TenantError::ClosureNotVisible => StatusCode::GATEWAY_TIMEOUT,

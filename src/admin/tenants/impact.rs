@@ -9,7 +9,6 @@ use api::tenants::{TenantImpact, TenantImpactKind as Kind, TenantsSet};
 use config::amount::{Amount, Decimal};
 use config::ids::TenantId;
 use config::period::PeriodKind;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, LimitValue, Mode, Quota, QuotaKind};
 use control::limit_change::{GrantCheck, on_account};
 use state::accounts::{AccountId, Minute, UsageRow};
@@ -158,7 +157,7 @@ impl<'a> Analysis<'a> {
         }
     }
 
-    /// Reports a period that a new billing anchor moves or restarts.
+    /// Reports a period that a new billing anchor moves.
     fn check_anchor(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
         let Some((kind, minute)) = quota.period.zip(self.minute()) else { return };
         let cycle = |record: &TenantRecord| {
@@ -175,11 +174,10 @@ impl<'a> Analysis<'a> {
             _ => end(before),
         };
 
-        let detail = format!("{} ends at {}", quota.name, timestamp(end(after)));
-        if !self.context.view.protocol.supports(Feature::Billing) {
-            self.add(Kind::PeriodRestarted, &after.id, detail);
-        } else if end(after) != old_end {
-            self.add(Kind::PeriodMoved, &after.id, format!("{detail} instead of {}", timestamp(old_end)));
+        if end(after) != old_end {
+            let detail =
+                format!("{} ends at {} instead of {}", quota.name, timestamp(end(after)), timestamp(old_end));
+            self.add(Kind::PeriodMoved, &after.id, detail);
         }
     }
 

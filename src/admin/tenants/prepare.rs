@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
 use config::ids::{QuotaName, TenantId};
-use config::protocol::{Feature, ProtocolVersion};
-use config::quota::{Quota, Tenant};
+use config::quota::Tenant;
 use control::revisions;
 use state::key::limit_id;
 use state::tenants::{
@@ -125,7 +124,6 @@ fn parse(context: &TenantContext, yaml: &str) -> Result<Vec<Tenant>, TenantError
     let checked = config::tenants::parse(yaml, document).map_err(|errors| TenantError::Invalid {
         diagnostics: config::diagnostic::render_body("tenants", yaml, &errors),
     })?;
-    checked.value.iter().try_for_each(|tenant| check_protocol(context, tenant))?;
     Ok(checked.value)
 }
 
@@ -175,31 +173,11 @@ fn removed_limits(
     Ok(removed)
 }
 
-/// Rejects settings that the cluster's protocol does not support.
-///
-/// The replica checks each log entry, which is too late for a dry run or for an import with several entries.
-/// It also cannot tell that `unlimited` is meant for a rate limit.
-fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), TenantError> {
-    if context.view.protocol.supports(Feature::Billing) {
-        return Ok(());
-    }
-
-    let is_lifted =
-        |quota: &Quota| tenant.limits.get(&quota.name).is_some_and(|limit| quota.is_lifted_by(*limit));
-    if context.quotas().any(is_lifted) {
-        return Err(TenantError::OldProtocol("Unlimited rate limits"));
-    }
-    if TenantRecord::from(tenant.clone()).needs_billing() {
-        return Err(TenantError::OldProtocol("Soft limits and billing anchors with a time"));
-    }
-    Ok(())
-}
-
 /// Checks that there is room for the records, and that they stay valid if a trial is rolled back.
 pub(super) fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
     let view = &context.view;
     let new = records.iter().filter(|record| view.tenants.get(&record.id).is_none()).count();
-    TenantCapacity::of(view.protocol).check(view.tenants.count(), new)?;
+    TenantCapacity::MAX.check(view.tenants.count(), new)?;
 
     check_rollback(context, records)
 }

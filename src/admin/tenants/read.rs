@@ -67,7 +67,7 @@ pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
         }
     }
 
-    let capacity = Some(TenantCapacity::of(context.view.protocol).0);
+    let capacity = TenantCapacity::MAX.0;
     TenantList { tenants: records, count: tenants.count(), capacity, is_more, statuses }
 }
 

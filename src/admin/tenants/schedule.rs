@@ -6,7 +6,6 @@ use api::tenants::ChangeTime;
 use config::amount::Amount;
 use config::ids::QuotaName;
 use config::period::PeriodKind;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Quota;
 use state::accounts::Minute;
 use state::key::limit_id;
@@ -22,9 +21,6 @@ pub(super) fn resolve(
     at: ChangeTime,
     period_of: Option<&QuotaName>,
 ) -> Result<(ScheduledChange, Option<String>), TenantError> {
-    if !context.view.protocol.supports(Feature::Billing) {
-        return Err(TenantError::OldProtocol("Scheduled changes"));
-    }
     if !context.accounts.needs_calendar() {
         return Err(TenantError::NoCalendar);
     }

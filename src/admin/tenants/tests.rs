@@ -1,7 +1,6 @@
 use api::tenants::{TenantImpactKind as Kind, TenantQuery};
 use config::amount::Amount;
 use config::ids::NodeName;
-use config::protocol::Feature;
 use control::limit_change::on_account;
 use control::testing::TestCluster;
 use serde_json::{Value, from_value, json};
@@ -31,11 +30,11 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(protocol: u16, sections: &str) -> Self {
+    fn new(sections: &str) -> Self {
         let mut fixture = Self::default();
         let founder = Member { name: NodeName::parse("n").unwrap(), address: "n:1".to_owned() };
         fixture.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new([7; 16]), founder });
-        fixture.apply(&Command::SetProtocol(protocol));
+        fixture.apply(&Command::SetProtocol(state::PROTOCOL_MAX));
         fixture.configure(sections);
         let calendar = Some(CalendarChange::Advance(30_000_000));
         fixture.stamp(|entry| entry.accounts = Some(AccountsChange { calendar, commands: Vec::new() }));
@@ -133,7 +132,7 @@ fn assert_impacts(report: &TenantsSet, expected: &[(Kind, &str)]) {
 #[test]
 fn replacing_records_reports_each_lost_setting_and_counts_the_tenants() {
     let entry = "tenants: {acme: {plan: gold, limits: {rate: 9/s}, billing_anchor: 2026-01-20}}";
-    let mut fixture = Fixture::new(6, &format!("{SELLING}{entry}"));
+    let mut fixture = Fixture::new(&format!("{SELLING}{entry}"));
     assert_impacts(&fixture.replace("tenants: {b: {plan: gold}, c: {plan: gold}}"), &[]);
     let report = fixture.replace("tenants: {acme: {}, b: {}, c: {plan: gold}}");
     assert_impacts(
@@ -153,7 +152,7 @@ fn replacing_records_reports_each_lost_setting_and_counts_the_tenants() {
 
 #[test]
 fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
-    let mut fixture = Fixture::new(6, &format!("{SELLING}tenants: {{acme: {{plan: free}}}}"));
+    let mut fixture = Fixture::new(&format!("{SELLING}tenants: {{acme: {{plan: free}}}}"));
     let pending = "acme (plan free at 2027-02-01T00:00:00Z)";
     assert_impacts(&fixture.schedule(json!({"plan": "free"})), &[]);
     let without_plans = check_plans(&fixture.context().view, &Default::default());
@@ -176,7 +175,7 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
 
 #[test]
 fn a_pending_change_is_reported_with_the_date_to_which_a_new_anchor_moves_it() {
-    let mut fixture = Fixture::new(6, SELLING);
+    let mut fixture = Fixture::new(SELLING);
     fixture.schedule(json!({"plan": "free"}));
     let report = fixture.set(json!({"billing_anchor": "2026-01-20"}));
     assert_eq!(report.impacts[1].examples, ["acme (plan free at 2027-01-20T00:00:00Z)"]);
@@ -185,7 +184,7 @@ fn a_pending_change_is_reported_with_the_date_to_which_a_new_anchor_moves_it() {
 
 #[test]
 fn a_burst_below_the_cost_of_a_route_is_reported() {
-    let mut fixture = Fixture::new(6, SELLING);
+    let mut fixture = Fixture::new(SELLING);
     let route = "{name: r, match: {path: /}, respond: {status: 204}, access: {api_keys: true}, quotas: \
                  [{quota: rate, cost: 3}]}";
     fixture.configure_routes(route, SELLING);
@@ -196,7 +195,7 @@ fn a_burst_below_the_cost_of_a_route_is_reported() {
 
 #[test]
 fn an_own_limit_that_hides_the_new_plan_is_reported() {
-    let mut fixture = Fixture::new(6, SELLING);
+    let mut fixture = Fixture::new(SELLING);
     fixture.set(json!({"limits": {"monthly": 20, "rate": "1/s"}}));
     assert_impacts(
         &fixture.set(json!({"plan": "gold"})),
@@ -210,7 +209,7 @@ fn a_limit_of_zero_reports_grants_overflow_and_lost_credit() {
     let quotas = "quotas: {clients: {key: [tenant, client], limit: 9, period: month}, credit: {key: tenant, \
                   limit: 5, period: never},
       monthly: {key: tenant, limit: 9, period: month, overflow: credit}}";
-    let mut fixture = Fixture::new(6, quotas);
+    let mut fixture = Fixture::new(quotas);
     let context = fixture.context();
     let mut key = context.key(&acme(), context.document.quota("clients").unwrap());
     key.value = 1;
@@ -233,7 +232,7 @@ fn a_limit_of_zero_reports_grants_overflow_and_lost_credit() {
 
 #[test]
 fn a_new_limit_is_compared_with_usage_and_overage() {
-    let context = Fixture::new(6, SELLING).context();
+    let context = Fixture::new(SELLING).context();
     let row =
         context.accounts.current_usage(context.key(&acme(), context.document.quota("monthly").unwrap()));
     let row = UsageRow { included: Some(10), limit: Some(50), used: 10, overage: 5, ..row.unwrap() };
@@ -266,7 +265,7 @@ fn a_lower_limit_reports_the_grants_that_it_consumes() {
         let context = TenantContext {
             accounts: Arc::new(cluster.accounts().clone()),
             document: cluster.view.configuration.clone().unwrap(),
-            view: Arc::new(View { protocol: Feature::Billing.since(), ..cluster.view }),
+            view: Arc::new(cluster.view),
         };
         let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
         let warnings = report.warnings.join("\n");
@@ -282,7 +281,7 @@ quotas: {a: {key: tenant, limit: 5, period: minute}, monthly: {key: tenant, limi
   yearly: {key: tenant, limit: unlimited, period: year}}
 plans: {annual: {limits: {monthly: unlimited, yearly: 900}}}";
     let date = |report: TenantsSet| report.scheduled.unwrap().at[..10].to_owned();
-    let mut fixture = Fixture::new(6, sections);
+    let mut fixture = Fixture::new(sections);
     fixture.set(json!({"billing_anchor": "2026-06-20"}));
     let report = fixture.schedule(json!({"limits": {"a": 1}}));
     assert!(report.warnings[0].contains("--period-of yearly"), "{report:?}");
@@ -294,7 +293,7 @@ plans: {annual: {limits: {monthly: unlimited, yearly: 900}}}";
     assert_eq!(date(fixture.patch(json!({"plan": null}), query).unwrap()), "2027-01-20");
     let short =
         "quotas: {a: {key: tenant, limit: 5, period: minute}, b: {key: tenant, limit: 9, period: day}}";
-    assert_eq!(date(Fixture::new(6, short).schedule(json!({"limits": {"a": 1}}))), "2027-01-16");
+    assert_eq!(date(Fixture::new(short).schedule(json!({"limits": {"a": 1}}))), "2027-01-16");
 }
 
 #[test]
@@ -311,29 +310,14 @@ fn a_change_that_would_not_be_applied_as_requested_is_rejected() {
         (SELLING, json!({"period_of": "monthly"}), "at `period-end`"),
         (SELLING, json!({"dry_run": true, "expected": "0"}), "expected version"),
     ] {
-        let error = Fixture::new(6, sections).patch(json!({"plan": null}), query).unwrap_err().to_string();
+        let error = Fixture::new(sections).patch(json!({"plan": null}), query).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
-fn protocol_5_rejects_new_values_and_reports_that_an_anchor_renews_the_quota() {
-    let mut fixture = Fixture::new(5, SELLING);
-    for (patch, query) in [
-        (json!({"limits": {"rate": "unlimited"}}), json!({})),
-        (json!({"limits": {"monthly": {"included": 1, "up_to": 2}}}), json!({})),
-        (json!({"billing_anchor": "2026-01-20T10:00Z"}), json!({})),
-        (json!({"plan": "gold"}), json!({"at": "period-end"})),
-    ] {
-        assert!(matches!(fixture.patch(patch, query), Err(TenantError::OldProtocol(_))));
-    }
-    let report = fixture.set(json!({"billing_anchor": "2026-01-20"}));
-    assert_impacts(&report, &[(Kind::PeriodRestarted, "acme (monthly ends at 2027-01-20T00:00:00Z)")]);
-}
-
-#[test]
 fn the_limit_of_a_removed_quota_survives_an_import_until_it_is_cleared() {
-    let mut fixture = Fixture::new(6, SELLING);
+    let mut fixture = Fixture::new(SELLING);
     fixture.set(json!({"limits": {"rate": "9/s"}}));
     fixture.configure(&SELLING.replace("rate:", "other:"));
     fixture.replace("tenants: {acme: {plan: gold}}");
@@ -347,7 +331,7 @@ fn the_limit_of_a_removed_quota_survives_an_import_until_it_is_cleared() {
 
 #[test]
 fn a_suspended_tenant_without_a_record_takes_a_place_in_a_page_only_on_request() {
-    let mut fixture = Fixture::new(6, SELLING);
+    let mut fixture = Fixture::new(SELLING);
     fixture.replace("tenants: {b: {plan: gold}}");
     fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: None }));
     let page = |query: &str| {
@@ -364,7 +348,7 @@ fn a_suspended_tenant_without_a_record_takes_a_place_in_a_page_only_on_request()
 #[test]
 fn pages_of_a_plan_include_suspended_tenants_of_the_configuration() {
     let sections = format!("{SELLING}tenants: {{b: {{plan: gold}}, d: {{plan: gold}}, f: {{plan: gold}}}}");
-    let mut fixture = Fixture::new(Feature::MillionTenants.since(), &sections);
+    let mut fixture = Fixture::new(&sections);
     let id = |text: &str| TenantId::parse(text).unwrap();
     let record = |(tenant, plan): (&str, &str)| {
         state::tenants::TenantRecord::new(id(tenant), config::ids::PlanName::parse(plan).ok(), Vec::new())

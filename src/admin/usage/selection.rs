@@ -115,7 +115,7 @@ impl Periods {
 }
 
 /// When the period after an account's was due to end, before any change of the billing anchor moved that.
-/// `None` if the tenant's periods have no such successor, as after a change of the anchor before protocol 6.
+/// `None` if the tenant's periods have no such successor, as in stored usage where a new anchor restarted a period.
 pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minute> {
     let end = accounts.bounds(id).end()?;
 

@@ -15,15 +15,12 @@ pub struct NodeOverview {
     /// Null if the node is not a member.
     pub voter: Option<bool>,
     /// Whether it has `cluster.role: non-voter`.
-    #[serde(default)]
     pub non_voter: bool,
     #[serde(flatten)]
     pub state: NodeState,
     /// Oldest first.
-    #[serde(default)]
     pub points: Vec<TrafficPoint>,
     /// The endpoints of each upstream, as this node sees them.
-    #[serde(default)]
     pub upstreams: Vec<UpstreamStatus>,
 }
 
@@ -184,8 +181,7 @@ impl From<Health> for NodeStatus {
 pub struct FailingComponent {
     /// The name of the component, such as `providers`.
     pub name: String,
-    /// A stable name for the problem, such as `no-leader`. Empty if the node runs an older version.
-    #[serde(default)]
+    /// A stable name for the problem, such as `no-leader`.
     pub kind: String,
     /// What is wrong and what to do.
     pub detail: String,
@@ -236,10 +232,8 @@ pub struct TrafficPoint {
     pub failed: u64,
     /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its
     /// 10-second points.
-    #[serde(default)]
     pub p50_us: u64,
     /// The 90th percentile of the time to the response head, in microseconds.
-    #[serde(default)]
     pub p90_us: u64,
     /// The 99th percentile of the time to the response head, in microseconds.
     pub p99_us: u64,

@@ -51,7 +51,6 @@ pub struct Overview {
     /// The tenants with the most rate-limited requests.
     pub most_refused: TopTenants,
     /// The requests that quotas in shadow mode would have rejected, in the same window.
-    #[serde(default)]
     pub shadow: Vec<ShadowRejections>,
     /// Quotas that are at least 70% used, fullest first.
     pub near_limits: Vec<TenantQuotaUsage>,
@@ -71,7 +70,6 @@ pub struct Overview {
     pub alerts: Vec<Alert>,
     /// The alerts by kind, most severe first. Tenants at their limits are left out, because the cluster works
     /// as configured.
-    #[serde(default)]
     pub problems: Vec<Problem>,
 }
 
@@ -164,19 +162,14 @@ pub struct QuotaOverview {
     pub key: Vec<KeyPart>,
     pub limit: QuotaLimit,
     /// `rate`, `calendar` or `concurrency`.
-    #[serde(default)]
     pub kind: String,
     /// The period of a calendar quota, such as `month`.
-    #[serde(default)]
     pub period: Option<String>,
     /// `requests`, `tokens`, or a currency such as `USD`.
-    #[serde(default)]
     pub unit: String,
     /// Whether the quota is in shadow mode.
-    #[serde(default)]
     pub shadow: bool,
     /// Requests that it would have rejected, had it not been in shadow mode.
-    #[serde(default)]
     pub shadow_rejected: u64,
     /// Requests that the quota admitted.
     pub admitted: u64,

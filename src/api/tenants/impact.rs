@@ -24,7 +24,6 @@ pub enum TenantImpactKind {
     LimitRemoved,
     AnchorRemoved,
     PeriodMoved,
-    PeriodRestarted,
     UsageCarriedOver,
     GrantsConsumed,
     CreditReduced,
@@ -54,10 +53,6 @@ impl TenantImpactKind {
                 "moves the end of the billing period of",
                 "Usage and grants are kept until then, and the limit is not prorated. To start a new period \
                  now, use `quorumgate tenant close-period`.",
-            ),
-            Self::PeriodRestarted => (
-                "starts a new period, with a usage of 0 and without grants, for",
-                "From cluster protocol 6, changing a billing anchor renews nothing.",
             ),
             Self::UsageCarriedOver => (
                 "counts earlier usage against the new included amount of",

@@ -161,7 +161,7 @@ pub struct GrantList {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Grant {
-    /// Null for a grant from before cluster protocol 6. The ID that its request had can still void it.
+    /// Null if only a hash of it is stored. The ID that its request had can still void it.
     pub id: Option<String>,
     /// The name of the quota.
     pub quota: String,

@@ -68,7 +68,7 @@ impl Join {
     /// An upstream's TLS files do not fail the startup probe, but its routes return 502 without them.
     async fn report_unreadable_files(&self) -> ExitCode {
         let problem = match probe::startup(self.admin.address, READ_TIMEOUT).await {
-            Ok(readiness) => readiness.and_then(|mut it| it.components.remove(Readiness::SECRETS)?.detail),
+            Ok(mut readiness) => readiness.components.remove(Readiness::SECRETS).and_then(|it| it.detail),
             Err(error) => Some(format!("the files of its upstreams could not be checked: {error}")),
         };
         let Some(problem) = problem else { return ExitCode::SUCCESS };
@@ -89,7 +89,7 @@ impl Join {
         };
 
         let obstacle = match probe::startup(self.admin.address, READ_TIMEOUT).await {
-            Ok(readiness) => readiness.as_ref().and_then(startup_obstacle),
+            Ok(readiness) => startup_obstacle(&readiness),
             Err(error) => Some(error.to_string()),
         };
         Ok(match obstacle {

@@ -13,7 +13,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, Default)]
 pub struct Waits {
     by_quota: BTreeMap<String, u64>,
-    /// Processes that did not respond, or whose release lacks the metric.
+    /// Processes that did not respond.
     pub unreported: usize,
 }
 
@@ -32,9 +32,6 @@ impl Waits {
     }
 
     fn add(&mut self, metrics: &str) {
-        if !metrics.contains(METRIC) {
-            self.unreported += 1;
-        }
         for (quota, count) in metrics.lines().filter_map(sample) {
             *self.by_quota.entry(quota.to_owned()).or_default() += count;
         }
@@ -51,14 +48,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_are_summed_and_an_older_release_is_unreported() {
+    fn processes_are_summed() {
         let mut waits = Waits::default();
 
         waits
             .add(&format!("# TYPE {METRIC} counter\n{METRIC}{{quota=\"a\"}} 3\n{METRIC}{{quota=\"b\"}} 1\n"));
         waits.add(&format!("{METRIC}{{quota=\"a\"}} 4\n"));
-        waits.add("quorumgate_waiters 5\n");
 
-        assert_eq!((["a", "b", "c"].map(|quota| waits.of(quota)), waits.unreported), ([7, 1, 0], 1));
+        assert_eq!(["a", "b", "c"].map(|quota| waits.of(quota)), [7, 1, 0]);
     }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use api::keys::{KeyInfo, KeyPatch, KeyQuery, LIST_KEYS, UPDATE_KEY};
 
 use super::selector::KeySelector;
-use super::{SettingArgs, older_node, scopes};
+use super::{SettingArgs, scopes};
 use crate::command::client::{
     self, AdminArgs, READ_TIMEOUT, print_reply, report_unconfirmed, report_unconfirmed_revocation,
 };
@@ -121,13 +121,7 @@ async fn send(
     action: &str,
     format: Format,
 ) -> Result<Vec<String>, CommandError> {
-    let has_only_settings = *patch
-        == KeyPatch { limits: patch.limits.clone(), models: patch.models.clone(), ..KeyPatch::default() };
-    let reply = match admin.change(&UPDATE_KEY.with_body(patch).path(name)).await {
-        Err(error) if !has_only_settings => return Err(older_node::explain(admin, error).await),
-        reply => reply?,
-    };
-
+    let reply = admin.change(&UPDATE_KEY.with_body(patch).path(name)).await?;
     print_reply(format, &reply, |changed| {
         if changed.unchanged {
             "Nothing was changed.\n".to_owned()

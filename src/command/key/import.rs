@@ -2,13 +2,11 @@
 
 use std::process::ExitCode;
 
-use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeyQuery, KeyRoom, KeysImported};
+use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
 use api::tenants::DryRunQuery;
 use config::gateway::GatewayConfiguration;
 use gateway_io::note;
-use http::StatusCode;
 use loader::input::Input;
-use state::UPGRADE_ALL;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use world::UnixMs;
@@ -32,8 +30,6 @@ const PROGRESS_BATCHES: usize = 20;
 enum ImportFailure {
     #[error("No API keys were imported. {name}: {source}")]
     File { name: String, source: KeyFileError },
-    #[error("No API keys were imported, because the node runs an older version: {UPGRADE_ALL}")]
-    OlderNode,
     #[error("No API keys were imported. {0}")]
     Rejected(CommandError),
     #[error(transparent)]
@@ -63,7 +59,12 @@ pub(super) async fn run(
 
     let batches = batches(keys);
     let mut validated = validate(admin, &batches).await?;
-    check_room(admin, &batches, validated.room.take()).await?;
+    // The dry run of a single batch has already checked the room.
+    if let Some(room) = validated.room.take()
+        && batches.len() > 1
+    {
+        room::check(room, batches.iter().flat_map(|batch| &batch.keys)).map_err(ImportFailure::NoRoom)?;
+    }
     print_warnings(&validated.warnings);
     let result = if dry_run { validated } else { store(admin, &batches).await? };
 
@@ -126,36 +127,10 @@ async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImporte
     for (index, batch) in batches.iter().enumerate() {
         print_progress("Validated", batches, index);
         let call = IMPORT_KEYS.with(&DryRunQuery { dry_run: true }, batch);
-        match client::send(admin.address, &call, CHANGE_TIMEOUT).await {
-            Ok(reply) => add(&mut result, reply.value),
-            Err(error) if error.status() == Some(StatusCode::METHOD_NOT_ALLOWED) => {
-                return Err(ImportFailure::OlderNode.into());
-            }
-            Err(error) => return Err(ImportFailure::Rejected(error).into()),
-        }
+        let reply = client::send(admin.address, &call, CHANGE_TIMEOUT).await;
+        add(&mut result, reply.map_err(ImportFailure::Rejected)?.value);
     }
     Ok(result)
-}
-
-/// - `room`: what the dry runs have reported. `None` from a node of an older version.
-async fn check_room(
-    admin: AdminArgs,
-    batches: &[KeyImport],
-    room: Option<KeyRoom>,
-) -> Result<(), ImportFailure> {
-    // The dry run of a single batch has checked it.
-    if batches.len() <= 1 {
-        return Ok(());
-    }
-
-    let room = match room {
-        Some(room) => room,
-        None => {
-            let keys = super::fetch(admin, KeyQuery::default()).await.map_err(ImportFailure::Rejected)?;
-            room::of_older_cluster(keys)
-        }
-    };
-    room::check(room, batches.iter().flat_map(|batch| &batch.keys)).map_err(ImportFailure::NoRoom)
 }
 
 /// - `done`: the number of finished batches.

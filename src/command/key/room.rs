@@ -1,6 +1,6 @@
 //! Checks that all keys of a file fit. A node validates one batch at a time, so it cannot do that.
 
-use api::keys::{HashedKey, KeyInfo, KeyRoom};
+use api::keys::{HashedKey, KeyRoom};
 use config::ids::TenantId;
 use state::keyring::{KeyCapacity, KeyringError};
 
@@ -22,18 +22,6 @@ pub(super) fn merge(total: &mut KeyRoom, batch: KeyRoom) {
     total.used = batch.used;
     total.used_by_tenant.extend(batch.used_by_tenant);
     total.existing.extend(batch.existing);
-}
-
-/// The room in a cluster of an older version, from the list of all its keys.
-pub(super) fn of_older_cluster(keys: Vec<KeyInfo>) -> KeyRoom {
-    let mut room = KeyRoom { capacity: KeyCapacity::LEGACY.0, used: keys.len(), ..KeyRoom::default() };
-    for key in keys {
-        if let Some(tenant) = key.tenant {
-            *room.used_by_tenant.entry(tenant).or_default() += 1;
-        }
-        room.existing.insert(key.name);
-    }
-    room
 }
 
 /// Adds the keys in the order in which the cluster will, because a tenant's share depends on what is free.
@@ -63,12 +51,12 @@ mod tests {
 
     /// Checks keys `k0`, `k1`, … of these tenants against a cluster for 10 keys, in which `a` has `k0` and `k1`.
     fn check_tenants(tenants: &str) -> Result<(), NoRoom> {
-        let stored = ["k0", "k1"].map(|name| KeyInfo {
-            name: name.to_owned(),
-            tenant: Some("a".to_owned()),
-            ..KeyInfo::default()
-        });
-        let room = KeyRoom { capacity: 10, ..of_older_cluster(stored.to_vec()) };
+        let room = KeyRoom {
+            capacity: 10,
+            used: 2,
+            used_by_tenant: [("a".to_owned(), 2)].into(),
+            existing: ["k0", "k1"].map(str::to_owned).into(),
+        };
         let key = |(number, tenant): (usize, char)| HashedKey {
             name: format!("k{number}"),
             tenant: Some(tenant.to_string()),

@@ -7,7 +7,7 @@ use config::ids::KeyName;
 use gateway_io::note;
 use http::StatusCode;
 
-use super::{fetch, older_node, read_secret};
+use super::{fetch, read_secret};
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};
 
@@ -63,7 +63,7 @@ impl KeySelector {
     }
 }
 
-/// Whether a key has this name, which contains a generated secret. Nodes before protocol 11 accept such names.
+/// Whether a key has this name, which contains a generated secret. An earlier release may have stored it.
 async fn is_misnamed_key(admin: AdminArgs, name: &str) -> Result<bool, CommandError> {
     let Some((before, _)) = name.split_once(api_key::PREFIX).filter(|_| KeyName::parse(name).is_ok()) else {
         return Ok(false);
@@ -72,10 +72,10 @@ async fn is_misnamed_key(admin: AdminArgs, name: &str) -> Result<bool, CommandEr
     Ok(fetch(admin, query).await?.iter().any(|key| key.name == name))
 }
 
-/// Whether the node would take a token ID for a secret. A node of an older version never does.
+/// Whether the node would take a token ID for a secret.
 pub async fn is_taken_for_secret(admin: AdminArgs, id: &str) -> bool {
     if secret_scan::resembles_generated(id) {
-        return older_node::has_key_lifecycle(admin).await.unwrap_or(false);
+        return true;
     }
     let request = FindKeyRequest { secret: id.to_owned() };
     client::send(admin.address, &FIND_KEY.with_body(&request), READ_TIMEOUT).await.is_ok()
@@ -83,8 +83,5 @@ pub async fn is_taken_for_secret(admin: AdminArgs, id: &str) -> bool {
 
 pub(super) async fn find(admin: AdminArgs, secret: String) -> Result<Reply<KeyFound>, CommandError> {
     let secret = if secret == STDIN { read_secret()? } else { secret };
-    match client::send(admin.address, &FIND_KEY.with_body(&FindKeyRequest { secret }), READ_TIMEOUT).await {
-        Err(error) => Err(older_node::explain(admin, error).await),
-        reply => reply,
-    }
+    client::send(admin.address, &FIND_KEY.with_body(&FindKeyRequest { secret }), READ_TIMEOUT).await
 }

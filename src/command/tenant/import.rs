@@ -1,7 +1,4 @@
 //! `quorumgate tenant import`: validates a whole file, and then sends it in batches.
-//!
-//! YAML is also sent with `PATCH`, because an older node would ignore `dry_run` in a `POST` and make the
-//! change.
 
 use std::process::ExitCode;
 
@@ -15,9 +12,8 @@ use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use gateway_io::note;
 use loader::input::Input;
-use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate};
+use state::tenants::{TenantCapacity, TenantUpdate};
 
-use super::older_node::{self, UnsupportedFlag};
 use super::{IF_UNCONFIRMED, list};
 use crate::command::batches;
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
@@ -38,9 +34,8 @@ enum ImportError {
     #[error(
         "No tenants were set, because they do not all fit. The cluster has {used} tenant records, the file has \
          {new} new ones, and the limit is {limit}. Remove the records of tenants that use the default \
-         limits.{hint}",
-        limit = .capacity.0,
-        hint = .capacity.upgrade_hint()
+         limits.",
+        limit = .capacity.0
     )]
     NoRoom { used: usize, new: usize, capacity: TenantCapacity },
     #[error("{diagnostics}")]
@@ -79,8 +74,8 @@ pub(super) async fn run(
     let mut sent = 0;
     for batch in batches {
         sent += batch.tenants.len();
-        match send(admin, query, batch, &active).await {
-            Ok(response) => add(&mut result, response),
+        match admin.change(&UPDATE_TENANTS.with(&query, &batch)).await {
+            Ok(reply) => add(&mut result, reply.value),
             Err(source) if dry_run => return Err(source),
             Err(source) => {
                 print_warnings(&result.warnings);
@@ -108,7 +103,7 @@ async fn check_room(admin: AdminArgs, batches: &[TenantPatches]) -> Result<(), I
     let query = TenantQuery { limit: PageSize::try_from(1).ok(), ..TenantQuery::default() };
     let first = client::send(admin.address, &LIST_TENANTS.with_query(&query), CHANGE_TIMEOUT).await;
     let first = first.map_err(ImportError::Unavailable)?.value;
-    let capacity = first.capacity.map_or(TenantCapacity::LEGACY, TenantCapacity);
+    let capacity = TenantCapacity(first.capacity);
 
     // Usually the file fits even if all its tenants are new, and the records need not be listed.
     let ids = batches.iter().flat_map(|batch| batch.tenants.keys());
@@ -169,39 +164,6 @@ fn to_patch(tenant: Tenant, columns: &Columns) -> TenantPatch {
         set: tenant.into(),
         expected: None,
     })
-}
-
-async fn send(
-    admin: AdminArgs,
-    query: TenantsUpdateQuery,
-    mut batch: TenantPatches,
-    active: &GatewayConfiguration,
-) -> Result<TenantsSet, CommandError> {
-    match admin.change(&UPDATE_TENANTS.with(&query, &batch)).await {
-        Err(error) if older_node::is_cause_of(&error) => {}
-        reply => return Ok(reply?.value),
-    }
-    if query.dry_run {
-        return Err(UnsupportedFlag("--dry-run").into());
-    }
-
-    // An older node can only replace whole records, so the current settings are merged in here.
-    if !query.replace {
-        let mut current = list::fetch(admin, TenantQuery::default()).await?.tenants;
-        for entry in &active.tenants {
-            current
-                .entry(entry.id.to_string())
-                .or_insert_with(|| (&TenantRecord::from(entry.clone())).into());
-        }
-        let quotas = active.quotas.iter().map(|quota| (quota.name.to_string(), quota.limit.into())).collect();
-        for (id, patch) in &mut batch.tenants {
-            older_node::merge(patch, &current.remove(id).unwrap_or_default(), &quotas);
-        }
-    }
-
-    // It does not report which of them differ.
-    let replaced = older_node::replace(admin, &batch).await?.value;
-    Ok(TenantsSet { changed: replaced.set, ..replaced })
 }
 
 fn add(total: &mut TenantsSet, batch: TenantsSet) {

@@ -16,11 +16,6 @@ pub(super) fn details(details: &TenantDetails) -> String {
     format!("{}{plan}{anchor}\n{lines}", details.tenant)
 }
 
-/// Older nodes report no version.
-pub(super) fn version(TenantDetails { version, .. }: &TenantDetails) -> String {
-    if version.is_empty() { String::new() } else { format!("version {version}\n") }
-}
-
 pub(super) fn status_lines(status: &TenantStatus) -> impl Iterator<Item = String> {
     let suspended = status.suspended.iter().map(|suspension| match &suspension.reason {
         Some(reason) => format!("suspended: {reason}"),
@@ -50,7 +45,7 @@ pub(super) fn settings_yaml(settings: &TenantSettings) -> String {
     format!("{{{}}}", limits.into_iter().chain(plan).chain(anchor).collect::<Vec<_>>().join(", "))
 }
 
-pub(super) fn limit_yaml(limit: &QuotaLimit) -> String {
+fn limit_yaml(limit: &QuotaLimit) -> String {
     match limit {
         QuotaLimit::Rate(rate) => rate.clone(),
         QuotaLimit::Soft { included, up_to } => format!("{{included: {included}, up_to: {up_to}}}"),

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use api::tenants::{GET_TENANT, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet, UPDATE_TENANT};
+use api::tenants::{GET_TENANT, TenantPatch, TenantUpdateQuery, TenantsSet, UPDATE_TENANT};
 use config::ids::QuotaName;
 use config::yaml;
 use gateway_io::note;
 
-use super::older_node::{self, UnsupportedFlag};
 use super::{IF_UNCONFIRMED, render};
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
@@ -83,34 +82,18 @@ impl CommandFailure for SettingError {}
 impl SetArgs {
     pub(super) async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let Self { tenant, settings, at, period_of, expected, dry_run, admin } = self;
-        let mut patch = settings.to_patch()?;
+        let patch = settings.to_patch()?;
         let query = TenantUpdateQuery { expected, at, period_of, dry_run };
-        let get = GET_TENANT.call().path(&tenant);
 
-        // An older node does not report whether anything has changed.
-        let mut is_unchanged = false;
-        let reply = match admin.change(&UPDATE_TENANT.with(&query, &patch).path(&tenant)).await {
-            Err(error) if older_node::is_cause_of(&error) => {
-                if query != TenantUpdateQuery::default() {
-                    return Err(UnsupportedFlag("--expect-version, --at and --dry-run").into());
-                }
-
-                // An older node can only replace whole records, so the current settings are merged in here.
-                let before = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
-                let current = before.record.or(before.configured).unwrap_or_default();
-                older_node::merge(&mut patch, &current, &before.effective);
-                older_node::replace(admin, &TenantPatches::of_one(&tenant, patch)).await?
-            }
-            reply => reply.inspect(|reply| is_unchanged = reply.value.changed == 0 && query.at.is_none())?,
-        };
-
+        let reply = admin.change(&UPDATE_TENANT.with(&query, &patch).path(&tenant)).await?;
         print_warnings(&reply.value.warnings);
         if dry_run {
             print_reply(format, &reply, |result| dry_run_summary(&tenant, result))?;
         } else {
+            let get = GET_TENANT.call().path(&tenant);
             let after = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
             print_reply(format, &reply, |_| render::details(&after))?;
-            if is_unchanged {
+            if reply.value.changed == 0 && query.at.is_none() {
                 note!("The tenant already had these settings.");
             }
         }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn credit_and_waived_amounts_follow_all_older_columns() {
+    fn credit_and_waived_amounts_follow_all_other_columns() {
         let mut row = example_row("acme");
         row.key.model = Some("small".to_owned());
         row.paid_by_credit = Some("30".to_owned());

@@ -56,10 +56,7 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "api_keys",
-        remedy: Some(
-            "Delete unused keys with `quorumgate key delete`. If the cluster's limit is below 2,000,000, upgrade \
-             all nodes to raise it",
-        ),
+        remedy: Some("Delete unused keys with `quorumgate key delete`"),
         usage: |_, view| view.keyring.key_usage(view.protocol),
     },
     Resource {
@@ -79,13 +76,8 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "tenant_records",
-        remedy: Some(
-            "Delete unused records with `quorumgate tenant remove`. If the limit is below 1,000,000, upgrade all \
-             nodes to raise it",
-        ),
-        usage: |_, view| {
-            Usage::undivided(view.tenants.count() as u64, TenantCapacity::of(view.protocol).0 as u64)
-        },
+        remedy: Some("Delete unused records with `quorumgate tenant remove`"),
+        usage: |_, view| Usage::undivided(view.tenants.count() as u64, TenantCapacity::MAX.0 as u64),
     },
     Resource {
         name: "endpoint_sets",

@@ -8,7 +8,6 @@ use api::cluster::Readiness;
 use api::monitoring::{Alert, AlertRule, MachineStatus, NodeOverview};
 use cluster::raft::log::{WRITE_STALLED, WriteDurations};
 use config::node::Severity;
-use config::protocol::{Feature, ProtocolVersion};
 use config::units::show_duration;
 use futures_util::future::join;
 use state::calendar::CLOCK_VALID_FOR;
@@ -79,7 +78,7 @@ impl Monitor {
     }
 
     async fn sample_clocks(&self) {
-        if !self.node.replica.view().protocol.supports(Feature::Accounts) {
+        if self.node.replica.view().cluster_id.is_none() {
             return;
         }
 
@@ -189,8 +188,15 @@ fn damaged_snapshot(node: &str, status: &MachineStatus) -> Option<Alert> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::monitor::alert_rules::{ClusterSnapshot, evaluate};
+
+    fn node(name: &str, state: Value) -> NodeOverview {
+        let state = serde_json::from_value(state).expect("the state of a node");
+        NodeOverview { name: name.to_owned(), state, ..NodeOverview::default() }
+    }
 
     #[test]
     fn each_measurement_raises_its_alert_from_its_threshold() {
@@ -210,8 +216,7 @@ mod tests {
             ("snapshot_damaged_ago_s", 3_599, "Warning snapshot-damaged/a"),
             ("snapshot_damaged_ago_s", 3_600, ""),
         ] {
-            let nodes = serde_json::json!([{"name": "a", "machine": {field: value}}, {"name": "older"}]);
-            let nodes = serde_json::from_value(nodes).expect("node reports");
+            let nodes = vec![node("a", json!({"machine": {field: value}})), node("b", json!({}))];
             let alerts = evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() });
             let raised: String = alerts.iter().map(|it| format!("{:?} {}", it.severity, it.key)).collect();
             assert_eq!(raised, expected, "{field}: {value}");
@@ -220,11 +225,10 @@ mod tests {
 
     #[test]
     fn a_suspended_node_raises_one_critical_alert_with_the_cause() {
-        let disk = serde_json::json!({"name": "disk", "detail": "the disk is full", "planned": false});
-        let nodes = serde_json::json!([
-            {"name": "a", "failing_components": [disk], "machine": {"log_write_pending_ms": 9_000}}
-        ]);
-        let nodes = serde_json::from_value(nodes).expect("node reports");
+        let disk =
+            json!({"name": "disk", "kind": "disk-failed", "detail": "the disk is full", "planned": false});
+        let state = json!({"failing_components": [disk], "machine": {"log_write_pending_ms": 9_000}});
+        let nodes = vec![node("a", state)];
 
         let alerts = evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() });
 

@@ -14,7 +14,7 @@ use telemetry::tenant_counts::TenantCounts;
 use telemetry::top_tenants::Window;
 
 use super::unpriced_tools::still_unpriced;
-use super::{Monitor, cooldowns, legacy};
+use super::{Monitor, cooldowns};
 use crate::metrics;
 
 const TOP_TENANTS_MAX: usize = 20;
@@ -112,7 +112,7 @@ impl Monitor {
         let foreign_nodes = node.replica.foreign_nodes(node.world.clock.boot());
         NodeState {
             status: readiness.status.into(),
-            problems: failing_components.iter().map(legacy::encode_problem).collect(),
+            problems: failing_components.iter().map(|it| format!("{}: {}", it.name, it.detail)).collect(),
             failing_components,
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             role: Some(raft_role(&view, quorum)),
@@ -188,8 +188,9 @@ mod tests {
 
     fn released_state() -> Value {
         json!({
-            "version": "0.2.0", "role": "follower", "term": 2, "quorum": true, "applied_index": 9,
+            "version": "0.6.0", "role": "follower", "term": 2, "quorum": true, "applied_index": 9,
             "revision": 1, "status": "unready", "problems": ["data-plane: draining"], "connections": 3,
+            "failing_components": [{"name": "data-plane", "kind": "draining", "detail": "draining", "planned": true}],
             "certificate_s": null
         })
     }
@@ -225,7 +226,10 @@ mod tests {
         report["objectives"] = json!({"orders": vec![[[9, 1]; 4]; 2]});
         for point in [
             Value::Null,
-            json!({"at_ms": 1, "served": 2, "refused": 3, "rejected": 4, "failed": 5, "p99_us": 6}),
+            json!({
+                "at_ms": 1, "served": 2, "refused": 3, "rejected": 4, "failed": 5, "p50_us": 6, "p90_us": 7,
+                "p99_us": 8
+            }),
         ] {
             report["points"] = point;
             assert_round_trip::<AlertReport>(&report);
@@ -245,7 +249,10 @@ mod tests {
             "node": released_state(),
             "bad_requests": [record],
             "upstreams": released_upstreams(),
-            "quotas": [{"name": "all", "admitted": 1, "refused": 2, "undecided": 3}],
+            "quotas": [{
+                "name": "all", "admitted": 1, "refused": 2, "undecided": 3, "local_share": 4, "turned_away": 5,
+                "shadow_rejected": 6
+            }],
         }));
     }
 }

@@ -19,7 +19,7 @@ use super::alert_rules::{self, ClusterSnapshot};
 use super::fan_out::{FanOutError, MonitorQuery};
 use super::node_report::{AlertReport, OverviewReport, select_tenants, top_tenants};
 use super::timeline::revision_summaries;
-use super::{Monitor, calendar, legacy, quota_usage, requests, slo, unsafe_settings};
+use super::{Monitor, calendar, quota_usage, requests, slo, unsafe_settings};
 use crate::certificate_report::CertificateReport;
 
 const ROUTES_MAX: usize = 20;
@@ -45,7 +45,7 @@ impl Monitor {
                     failed_requests.push((node.name.clone(), report.failed_requests));
                     usage.extend(report.quota_usage);
                     slo::add(&mut slo_counts, &report.slo_counts);
-                    node.state = legacy::upgrade(report.state);
+                    node.state = report.state;
                     node.points = if query.long { report.coarse } else { report.fine };
                     node.upstreams = report.upstreams;
                 }
@@ -115,7 +115,7 @@ impl Monitor {
 
     /// Queries all members for what the alert rules need.
     pub(super) async fn snapshot(&self) -> ClusterSnapshot {
-        let responses = self.fan_out(&MonitorQuery::AlertReport, Some(self.alert_report())).await;
+        let responses = self.fan_out(&MonitorQuery::AlertReport, self.alert_report()).await;
         let view = self.node.replica.view();
 
         let mut nodes = Vec::new();
@@ -126,12 +126,10 @@ impl Monitor {
             let mut node = member(&view, name);
             match response {
                 Ok(report) => {
-                    // A node that does not know the query is assumed to be healthy.
-                    let report: AlertReport = report.unwrap_or_default();
                     rate_limited.extend(report.rate_limited);
                     usage.extend(report.quota_usage);
                     slo::add(&mut slo_counts, &report.slo_counts);
-                    node.state = legacy::upgrade(report.state);
+                    node.state = report.state;
                     node.points = report.last_point.into_iter().collect();
                     node.upstreams = report.upstreams;
                 }

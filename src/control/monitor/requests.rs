@@ -78,25 +78,14 @@ impl Monitor {
     /// The most recent failed and rejected requests of all nodes.
     pub async fn failed_requests(&self, query: RequestsQuery) -> FailedRequests {
         let local = self.local_failed_requests(&query);
-        let RequestsQuery { tenant, reason, route, status } = query.clone();
+        let RequestsQuery { tenant, reason, route, status } = query;
         let peer_query = MonitorQuery::FailedRequests { tenant, reason, route, status };
 
         let mut by_node = Vec::new();
         let mut unreachable = Vec::new();
         for (node, response) in self.fan_out(&peer_query, local).await {
             match response {
-                Ok(mut records) => {
-                    // Nodes of an older version ignore `route` and `status`.
-                    records.retain(|record| {
-                        query.matches(
-                            record.tenant.as_deref(),
-                            record.route.as_deref(),
-                            record.status,
-                            record.reason.as_deref(),
-                        )
-                    });
-                    by_node.push((node, records));
-                }
+                Ok(records) => by_node.push((node, records)),
                 Err(_) => unreachable.push(node),
             }
         }
@@ -198,7 +187,6 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
                 record.node
             ));
         }
-        // A node of an older version does not record which timeout has expired.
         "upstream-slow" => {
             "If the upstream needs longer, raise its `response_timeout` or the route's `timeout`."
         }

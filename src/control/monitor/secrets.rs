@@ -27,7 +27,7 @@ const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub enum SecretGap {
     #[error("{node} cannot read the {}", secrets::describe(secret))]
     Missing { node: String, secret: SecretSource },
-    #[error("{node} has not reported its secrets; it may be down, or run an older version")]
+    #[error("{node} has not reported its secrets; it may be down")]
     Unknown { node: String },
 }
 

@@ -12,9 +12,9 @@ use super::fan_out::MonitorQuery;
 
 impl Monitor {
     pub async fn tenant_traffic(&self, tenant: TenantId) -> TenantTraffic {
-        let local = Some(self.local_tenant_traffic(&tenant));
+        let local = self.local_tenant_traffic(&tenant);
         let responses = self.fan_out(&MonitorQuery::TenantTraffic(tenant), local).await;
-        let histories = responses.into_iter().map(|(node, response)| (node, response.ok().flatten()));
+        let histories = responses.into_iter().map(|(node, response)| (node, response.ok()));
         sum(histories.collect(), self.node.world.clock.wall())
     }
 
@@ -23,7 +23,7 @@ impl Monitor {
     }
 }
 
-/// `histories` has `None` for a node that has not responded, or does not know the query.
+/// `histories` has `None` for a node that has not responded.
 fn sum(histories: Vec<(String, Option<TenantMinutes>)>, now: UnixMs) -> TenantTraffic {
     let minute_of = |time: UnixMs| time.0 - time.0 % MINUTE_MS;
     let hour_start = minute_of(now).saturating_sub(MINUTES_MAX as u64 * MINUTE_MS);

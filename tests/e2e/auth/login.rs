@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::signer::Signer;
 use crate::support::{
-    Behavior, Cluster, GATEWAY, Response, Upstream, assert_fails, ok, request, until_decided, wait_until,
+    Behavior, Cluster, GATEWAY, Response, Upstream, ok, request, until_decided, wait_until,
 };
 
 /// Serves two issuers, `/main` and `/guests`, with one key.
@@ -266,20 +266,6 @@ fn rotating_the_cookie_key_invalidates_sessions_on_every_node_and_keeps_quotas()
     }
     assert_eq!(site.status(1, "/daily", &new), 429);
     assert!(ok(&site.cluster.run(&["audit"])).contains("cookie-key"));
-}
-
-#[test]
-fn the_cookie_key_is_not_rotated_while_a_node_may_be_of_an_older_release() {
-    // given a cluster that was created with protocol 3
-    let mut cluster = Cluster::start(1, GATEWAY);
-    cluster.terminate(0);
-    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 3\n"));
-    std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("a data directory");
-    cluster.start_node(0);
-    cluster.wait(0, "/livez", "live", |response| response.status == 200);
-    ok(&cluster.cluster(0, &["init"]));
-    ok(&cluster.apply(GATEWAY));
-    assert_fails(&cluster.run(&["cookie-key", "rotate"]), "protocol 4");
 }
 
 #[test]

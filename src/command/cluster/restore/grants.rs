@@ -56,7 +56,7 @@ fn subject(grant: &Grant) -> String {
 }
 
 fn command(verb: &str, grant: &Grant) -> String {
-    // Before protocol 6, only a hash of the ID is stored. A shell rejects the placeholder.
+    // Of an old grant, only a hash of the ID is stored. A shell rejects the placeholder.
     let id = grant.id.as_ref().map_or_else(|| " --id <ID>".to_owned(), |id| flags("id", [id]));
     format!("quorumgate quota {verb} {}{id}", grant.quota)
 }

@@ -34,7 +34,8 @@ impl ControllerCheck {
         let no_cluster = Rollout::default();
         let rollout = rollout.unwrap_or(&no_cluster);
         let is_on = rollout.controller.is_some();
-        // An untracked first revision is the chart's placeholder. Older nodes do not report `untracked`.
+        // An untracked first revision is the chart's placeholder. A revision without a note is not marked as
+        // untracked.
         let is_manual = rollout.revision > 1 && (rollout.untracked || rollout.content_id.is_none());
         match self {
             Self::Off if is_on && rollout.listeners > 0 => Err(ControllerError::InUse),
@@ -58,8 +59,8 @@ mod tests {
         assert_eq!(passes(None), [true, true, false]);
         let placeholder = Rollout { revision: 1, untracked: true, ..Rollout::default() };
         assert_eq!(passes(Some(&placeholder)), [true, true, false]);
-        let manual_on_old_nodes = Rollout { revision: 2, ..Rollout::default() };
-        assert_eq!(passes(Some(&manual_on_old_nodes)), [true, false, false]);
+        let without_note = Rollout { revision: 2, ..Rollout::default() };
+        assert_eq!(passes(Some(&without_note)), [true, false, false]);
         let mut deployed = Rollout { revision: 2, content_id: Some("1".to_owned()), ..Rollout::default() };
         assert_eq!(passes(Some(&deployed)), [true, true, false]);
         assert_eq!(passes(Some(&Rollout { untracked: true, ..deployed.clone() })), [true, false, false]);

@@ -38,6 +38,7 @@ impl Cluster {
             1,
             &Command::Bootstrap { cluster_id: 1, secret: SecretKey::new([1; 16]), founder },
         );
+        cluster.state.apply(2, 1, &Command::SetProtocol(state::PROTOCOL_MAX));
         cluster.configure(hosts, "staging");
         cluster
     }
@@ -52,7 +53,7 @@ impl Cluster {
     }
 
     fn apply(&mut self, change: CertificateChange) {
-        self.state.apply(2, 1, &Command::Certificates(change));
+        self.state.apply(3, 1, &Command::Certificates(change));
         self.view.certificates = self.state.certificates().clone();
     }
 

@@ -225,7 +225,7 @@ fn next_batch<T>(
 /// The same on every node and in every release.
 fn event_id(Notice { row, round, .. }: &Notice, event: UsageEvent) -> u128 {
     let name = match event {
-        // Before protocol 6 there are no rounds, and only a top-up of prepaid credit makes a new event.
+        // Receivers deduplicate by ID, and a stored event of round 0 may already have been sent with this one.
         UsageEvent::Threshold(share) if *round == 0 => {
             let top_ups = if row.bounds == PeriodId::ENDLESS { row.granted } else { 0 };
             format!("{} {top_ups}", u32::from(share))

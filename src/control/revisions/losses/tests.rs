@@ -1,5 +1,4 @@
 use config::ids::NodeName;
-use config::protocol::Feature;
 use state::State;
 use state::accounts::{
     AccountCommand, AccountsChange, Adjustment, AdjustmentKind, CalendarChange, Label, LabelParts, Minute,
@@ -43,7 +42,7 @@ impl Cluster {
         let mut cluster = Self::default();
         let founder = Member { name: NodeName::parse("n").expect("a name"), address: "n:1".to_owned() };
         cluster.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new(SECRET), founder });
-        cluster.apply(&Command::SetProtocol(Feature::Billing.since()));
+        cluster.apply(&Command::SetProtocol(state::PROTOCOL_MAX));
         cluster.configure(&parse(ACTIVE));
         cluster.advance(START);
         cluster

@@ -5,26 +5,12 @@ use std::net::TcpStream;
 use std::ops::Range;
 
 use super::{GATEWAY, run, status};
-use crate::support::{Cluster, assert_fails, retry_on_stall};
+use crate::support::{Cluster, retry_on_stall};
 
 fn write_keys(cluster: &Cluster, numbers: Range<usize>) {
     let rows: String = numbers.map(|number| format!("k{number},acme,{number:064x},orders\n")).collect();
     let file = cluster.folder.path().join("keys.csv");
     std::fs::write(file, format!("name,tenant,sha256,scopes\n{rows}")).expect("it is written");
-}
-
-#[test]
-fn an_import_that_exceeds_the_share_of_its_tenant_changes_nothing() {
-    // given a protocol under which a tenant can have 50,000 keys
-    let cluster = Cluster::start_with(1, GATEWAY, "  protocol_max: 10\n");
-    write_keys(&cluster, 0..50_001);
-
-    // when each request would fit, but not the file
-    let output = cluster.run(&["key", "import", "keys.csv"]);
-
-    assert_fails(&output, "50001 new ones, of which only the first 50000 fit");
-    assert_fails(&output, "upgrade all nodes");
-    assert!(run(&cluster, "key list").0.starts_with("No API keys."));
 }
 
 #[test]
