@@ -423,7 +423,7 @@ mod tests {
                     founder,
                 },
             );
-            state.apply(1, TERM, &Command::SetProtocol(4));
+            state.apply(1, TERM, &Command::SetProtocol(crate::PROTOCOL_MAX));
             let mut clock = ClusterClock::restarted(ClusterTime(0), 1, MonoNs(0));
             clock.lead(TERM, 1);
             Self { state, index: 1, clock, lender: Lender::new(TERM), now: MonoNs(0) }

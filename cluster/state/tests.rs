@@ -6,5 +6,6 @@ pub(super) mod fixture;
 mod floods;
 mod limit_changes;
 pub(super) mod model_check;
+mod old_rules;
 mod properties;
 mod rate_shares;

@@ -7,6 +7,7 @@ use config::ids::{NodeName, TenantId};
 use config::quota::Quota;
 
 use super::*;
+use crate::PROTOCOL_MAX;
 use crate::command::{Command, ConfigChange, Member, Outcome, Stamped, StampedOutcome};
 use crate::ids::{Key, LimitId};
 use crate::key::{KeyValues, key};
@@ -30,7 +31,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// - `quotas`: the entries of the configuration's `quotas`, in YAML's flow style.
     pub fn new(nodes: usize, quotas: &str) -> Self {
-        Self::with_protocol(4, nodes, quotas)
+        Self::with_protocol(PROTOCOL_MAX, nodes, quotas)
     }
 
     pub fn with_protocol(protocol: u16, nodes: usize, quotas: &str) -> Self {

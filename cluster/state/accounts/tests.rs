@@ -9,14 +9,13 @@ mod fixed_windows;
 mod grants;
 mod history;
 mod local_usage;
+mod old_rules;
 mod references;
 mod room;
-mod same_bills;
 mod tenants;
 
 use config::ids::TenantId;
 use config::period::BillingAnchor;
-use config::protocol::Feature;
 
 pub(super) use self::references::SWEEP_MAX;
 use super::fixture::{Ledger, START};
@@ -83,10 +82,14 @@ impl Ledger {
         (0..3).for_each(|_| self.report(0, Vec::new()));
     }
 
-    fn change(&mut self, change: TenantsChange) {
+    fn change_without_snapshot(&mut self, change: TenantsChange) {
         let outcome = self.stamp(Stamped { tenants: Some(change), ..stamped(0) });
         outcome.tenants.expect("it was proposed").expect("it is accepted");
         self.state.check_all();
+    }
+
+    fn change(&mut self, change: TenantsChange) {
+        self.change_without_snapshot(change);
         self.through_snapshot();
     }
 
@@ -118,18 +121,10 @@ fn started(nodes: usize, quotas: &str) -> Ledger {
 
 const PLANS: &str = "plans: {free: {limits: {q: 10}}, pro: {limits: {q: {included: 1000, up_to: 5000}}}}";
 
-/// One node on protocol 6, with [`PLANS`].
+/// One node, with [`PLANS`].
 fn selling(quotas: &str) -> Ledger {
     let mut ledger = started(1, quotas);
-    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     ledger.configure(quotas, PLANS);
-    ledger
-}
-
-/// As [`selling`], on protocol 9.
-fn subscribing(quotas: &str) -> Ledger {
-    let mut ledger = selling(quotas);
-    ledger.apply(&Command::SetProtocol(Feature::Subscriptions.since()));
     ledger
 }
 
@@ -268,7 +263,7 @@ fn a_new_time_zone_keeps_the_usage_and_applies_from_the_next_period() {
 #[test]
 fn plans_records_and_anchors_apply_at_once() {
     let mut ledger = started(1, MONTHLY);
-    let old = ledger.spend("acme", 9);
+    let account = ledger.spend("acme", 9);
     ledger.configure(MONTHLY, "plans: {gold: {limits: {q: unlimited}}}, tenants: {acme: {plan: gold}}");
     let row = ledger.row("q", "acme");
     assert_eq!((row.limit, row.used, ledger.row("q", "other").limit), (None, 9, Some(10_000)));
@@ -278,9 +273,8 @@ fn plans_records_and_anchors_apply_at_once() {
     let record = TenantRecord { billing_anchor, ..TenantRecord::new(id, None, Vec::new()) };
     ledger.stamp(Stamped { tenants: Some(TenantsChange::set(vec![record])), ..stamped(0) });
     let row = ledger.row("q", "acme");
-    assert_eq!((row.limit, row.used), (Some(10_000), 0));
-    assert_eq!(row.period().map(|period| period.to_string()).as_deref(), Some("2026-12-31"));
-    assert_eq!(ledger.stored(old).map(|row| row.used), Some(9));
+    assert_eq!((row.id, row.limit, row.used), (account, Some(10_000), 9));
+    assert_eq!(row.bounds.end(), Some(FEBRUARY - DAY));
     ledger.through_snapshot();
 }
 
@@ -355,7 +349,7 @@ fn each_share_is_notified_once_per_period_and_again_after_a_top_up_of_credit() {
 
         let notices: Vec<Notice> = ledger.accounts().pending_notices(None).collect();
         let marks = notices.iter().filter_map(|notice| notice.delivered(notice.events.len())).collect();
-        ledger.commit(None, vec![AccountCommand::delivered(marks, 4)]);
+        ledger.commit(None, vec![AccountCommand::MarkDelivered(marks)]);
         notices
             .iter()
             .flat_map(|notice| &notice.events)
@@ -369,7 +363,8 @@ fn each_share_is_notified_once_per_period_and_again_after_a_top_up_of_credit() {
     assert_eq!(send_after(40, None), [50, 80]);
     assert!(send_after(1, None).is_empty());
     assert_eq!(send_after(10, None), [100]);
-    assert_eq!(send_after(60, Some("top-up")), [80]);
+    // The shares now refer to the 100 of the top-up.
+    assert_eq!(send_after(60, Some("top-up")), [50]);
 }
 
 #[test]

@@ -182,7 +182,7 @@ mod tests {
     fn waiters_retry_for_the_tokens_of_a_share_that_a_later_batch_returns() {
         // given an empty bucket beside another session's share
         let key = key_of("a");
-        let mut cluster = Cluster::with_protocol(8).limited(128, 320);
+        let mut cluster = Cluster::with(128, 320);
         let [waiting, sharing] = [1, 2].map(|node| cluster.session(node));
         let share = ShareBatch { ttl_ns: 5 * S, items: vec![ShareItem { key, spent: 0, parts: 8 }] };
         cluster.batch_with_shares(0, sharing, Vec::new(), Some(share));

@@ -24,7 +24,7 @@ fn fully_leased() -> (Cluster, SessionId, LeaseId) {
     (cluster, session, given.lid.expect("tokens are out"))
 }
 
-fn central(cluster: &Cluster, tenant: &str, at: u64) -> i64 {
+pub(super) fn central(cluster: &Cluster, tenant: &str, at: u64) -> i64 {
     cluster.state.shadow(key_of(tenant), ClusterTime(at)).expect("the quota exists").central()
 }
 
@@ -161,25 +161,6 @@ fn spends_counted_twice_return_nothing_twice() {
 }
 
 #[test]
-fn before_protocol_4_a_change_keeps_the_level_up_to_the_new_burst() {
-    // given a bucket with 4 of 10
-    let mut cluster = Cluster::with_protocol(3).limited(10, 10);
-    let session = cluster.session(1);
-    let lid = cluster.one(0, session, item(key_of("a"), None, 0, 0, 6, TTL)).lid;
-    cluster.one(0, session, item(key_of("a"), lid, 0, 6, 0, TTL));
-    // when the burst becomes 100
-    cluster.document(0, &document(limit(10, 100), &[])).expect("a valid configuration");
-    // then existing and new keys keep their level, and gain ten per second minus the node's allowance
-    assert_eq!(
-        [central(&cluster, "a", 0), central(&cluster, "new", 0), central(&cluster, "new", S)],
-        [4, 10, 19]
-    );
-    // and a lower burst only cuts
-    cluster.document(0, &document(limit(10, 5), &[])).expect("a valid configuration");
-    assert_eq!([central(&cluster, "a", 0), central(&cluster, "new", 0)], [4, 5]);
-}
-
-#[test]
 fn lowering_a_limit_turns_leased_tokens_into_debt() {
     // given all 10 tokens in a lease
     let (mut cluster, session, lid) = fully_leased();
@@ -220,40 +201,6 @@ fn the_fractional_token_is_rescaled() {
     };
     assert_eq!(shrunk(), 1);
     assert_eq!(without(Rule::RemRescaled, shrunk), 10);
-}
-
-#[test]
-fn before_protocol_4_a_tenant_that_enters_and_leaves_a_plan_gains_nothing() {
-    let mut cluster = Cluster::with_protocol(3).limited(1, 10);
-    let gold = document(limit(1, 10), &[("a", limit(1, 100))]);
-    let plain = document(limit(1, 10), &[]);
-    // when a tenant without a bucket gets 100, nothing happens at once
-    cluster.document(0, &gold).expect("a valid configuration");
-    assert_eq!([central(&cluster, "a", 0), central(&cluster, "a", 5 * S)], [10, 15]);
-    // and when it leaves, its level is capped, others are unaffected, and its default bucket is dropped
-    cluster.document(5 * S, &plain).expect("a valid configuration");
-    assert_eq!([central(&cluster, "a", 5 * S), central(&cluster, "b", 5 * S)], [10, 10]);
-    cluster.sweep(6 * S, 1);
-    assert_eq!(cluster.state.ledger().default_buckets.all().len(), 1);
-}
-
-#[test]
-fn before_protocol_4_a_record_changes_the_limit_of_its_tenant_alone_and_adds_nothing() {
-    let mut cluster = Cluster::with_protocol(3).limited(1, 10);
-    let gone = || TenantsChange::Remove(vec![TenantId::parse("a").expect("a tenant")]);
-    // when a tenant gets 100, nothing happens at once, and time before counts at the old rate
-    assert!(cluster.tenants(5 * S, set("a", limit(2, 100))).is_ok());
-    assert_eq!([central(&cluster, "a", 5 * S), central(&cluster, "a", 10 * S)], [10, 20]);
-    assert_eq!([central(&cluster, "b", 5 * S), central(&cluster, "b", 10 * S)], [10, 10]);
-    // then a new configuration does not affect it, even one that lists the same tenant
-    let other = document(limit(1, 20), &[("a", limit(1, 1))]);
-    cluster.document(10 * S, &other).expect("a valid configuration");
-    assert_eq!([central(&cluster, "a", 20 * S), central(&cluster, "b", 20 * S)], [40, 20]);
-    // and without its record, the configuration's limit applies
-    assert!(cluster.tenants(20 * S, gone()).is_ok());
-    assert_eq!(central(&cluster, "a", 20 * S), 1);
-    cluster.document(20 * S, &document(limit(1, 20), &[])).expect("a valid configuration");
-    assert_eq!([central(&cluster, "a", 20 * S), central(&cluster, "a", 60 * S)], [1, 20]);
 }
 
 #[test]
@@ -341,36 +288,6 @@ fn a_bucket_is_dropped_only_when_it_equals_a_new_one() {
     cluster.sweep(S, 1);
     // then only the second pass drops it
     assert_eq!(cluster.state.ledger().buckets(), 0);
-}
-
-#[test]
-fn before_protocol_4_a_removed_quota_is_kept_only_while_a_lease_lives() {
-    // given all 10 tokens in a lease
-    let mut cluster = Cluster::with_protocol(3).limited(10, 10);
-    let session = cluster.session(1);
-    cluster.one(0, session, item(key_of("a"), None, 0, 0, 10, TTL));
-
-    // when the quota is removed and put back
-    let none = config::gateway::GatewayConfiguration::default();
-    cluster.document(S, &none).expect("a valid configuration");
-    let unknown = cluster.one(S, session, item(key_of("a"), None, 0, 0, 10, TTL));
-    assert!(unknown.unknown && !unknown.keep);
-    assert_eq!(cluster.state.shadow(key_of("a"), ClusterTime(S)), None);
-    cluster.sweep(S, 1);
-    cluster.document(2 * S, &document(limit(10, 10), &[])).expect("a valid configuration");
-
-    // then its tokens are still leased
-    assert_eq!(central(&cluster, "a", 2 * S), 0);
-
-    // and after the lease has expired and the sweep has passed, the quota starts afresh
-    cluster.document(3 * S, &none).expect("a valid configuration");
-    cluster.sweep(10 * S, 3);
-    assert_eq!(
-        (cluster.state.ledger().buckets(), cluster.state.ledger().default_buckets.all().len()),
-        (0, 0)
-    );
-    cluster.document(10 * S, &document(limit(10, 20), &[])).expect("a valid configuration");
-    assert_eq!(central(&cluster, "a", 10 * S), 20);
 }
 
 #[test]
@@ -530,7 +447,7 @@ fn a_trial_is_either_confirmed_or_rolled_back() {
 
 #[test]
 fn the_last_content_id_outlives_later_revisions_and_needs_no_revision_of_its_own() {
-    let mut cluster = Cluster::with_protocol(4);
+    let mut cluster = Cluster::bootstrapped();
     let mut request_id = 1_000;
     let mut change = |tokens, lasting| {
         request_id += 1;
@@ -552,35 +469,29 @@ fn the_last_content_id_outlives_later_revisions_and_needs_no_revision_of_its_own
     assert_eq!(change(40, ChangeKind::Tracked(9)), (42, Some(9)));
 }
 
+/// The revisions that are kept of 32 changes and 40 key refreshes.
+pub(super) fn history_after_key_refreshes(mut cluster: Cluster) -> Vec<u64> {
+    for number in 1..=72_u32 {
+        let lasting = if number <= 32 { ChangeKind::Permanent } else { ChangeKind::KeyRefresh };
+        let note =
+            RevisionNote { at: UnixMs(0), by: "a".to_owned(), message: String::new(), text: None, lasting };
+        let json = serde_json::to_string(&document(limit(u64::from(number), 1), &[])).expect("data");
+        let change = ConfigChange {
+            json: json.into(),
+            expected: None,
+            request_id: number.into(),
+            note: Some(Arc::new(note)),
+        };
+
+        let outcome = cluster.apply(Stamped { document: Some(change), ..stamped(0) });
+        assert_eq!(outcome.document, Some(Ok(Revision(number.into()))));
+    }
+    cluster.state.revisions.history().iter().map(|stored| stored.revision.0).collect()
+}
+
 #[test]
-fn key_refreshes_do_not_evict_other_revisions_from_protocol_4_on() {
-    let kept = |protocol| {
-        let mut cluster = Cluster::with_protocol(protocol);
-        for number in 1..=72_u32 {
-            let lasting = if number <= 32 { ChangeKind::Permanent } else { ChangeKind::KeyRefresh };
-            let note = RevisionNote {
-                at: UnixMs(0),
-                by: "a".to_owned(),
-                message: String::new(),
-                text: None,
-                lasting,
-            };
-            let json = serde_json::to_string(&document(limit(u64::from(number), 1), &[])).expect("data");
-            let change = ConfigChange {
-                json: json.into(),
-                expected: None,
-                request_id: number.into(),
-                note: Some(Arc::new(note)),
-            };
-
-            let outcome = cluster.apply(Stamped { document: Some(change), ..stamped(0) });
-            assert_eq!(outcome.document, Some(Ok(Revision(number.into()))));
-        }
-        cluster.state.revisions.history().iter().map(|stored| stored.revision.0).collect::<Vec<_>>()
-    };
-
-    assert_eq!(kept(4), (1..=32).chain(65..=72).collect::<Vec<u64>>());
-    assert_eq!(kept(3), (41..=72).collect::<Vec<u64>>());
+fn key_refreshes_do_not_evict_other_revisions() {
+    assert_eq!(history_after_key_refreshes(Cluster::bootstrapped()), Vec::from_iter((1..=32).chain(65..=72)));
 }
 
 #[test]

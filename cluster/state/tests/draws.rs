@@ -5,17 +5,15 @@ mod properties;
 pub(crate) mod rig;
 
 use config::gateway::GatewayConfiguration;
-use config::protocol::Feature;
 use config::quota::Limit;
 
 use self::rig::{EXPIRY, Rig};
 use super::fixture::{Cluster, S, document, key_of, limit, through_snapshot};
-use crate::command::Command;
 use crate::draws::DrawReport;
 use crate::ids::SessionId;
 use crate::rate_shares::{ShareBatch, ShareItem};
 
-const LIMIT: Limit = Limit { tokens: 60, per_ns: 60 * S, burst: 60 };
+pub(super) const LIMIT: Limit = Limit { tokens: 60, per_ns: 60 * S, burst: 60 };
 
 #[test]
 fn a_report_is_booked_exactly_once() {
@@ -135,18 +133,19 @@ fn draws_above_the_level_leave_no_debt() {
     assert_eq!(rig.level(key_of("a")), 0);
 }
 
-#[test]
-fn a_share_that_expires_after_a_downgrade_is_debt_only_before_protocol_9() {
-    let level_at_expiry = |protocol| {
-        let mut rig = Rig::configured(Cluster::with_protocol(protocol), &document(limit(320, 320), &[]));
-        let items = vec![ShareItem { key: key_of("a"), spent: 0, parts: 8 }];
-        rig.cluster.batch_with_shares(0, rig.sessions[0], vec![], Some(ShareBatch { ttl_ns: 5 * S, items }));
-        rig.configure(&document(limit(1, 10), &[]));
-        rig.run_until(5 * S, &[0, 1, 2]);
-        rig.level(key_of("a"))
-    };
+/// The level of a key when its share of a quarter of 320/s expires, after the burst was lowered to 10.
+pub(super) fn level_when_a_share_expires_after_a_downgrade(cluster: Cluster) -> i64 {
+    let mut rig = Rig::configured(cluster, &document(limit(320, 320), &[]));
+    let items = vec![ShareItem { key: key_of("a"), spent: 0, parts: 8 }];
+    rig.cluster.batch_with_shares(0, rig.sessions[0], vec![], Some(ShareBatch { ttl_ns: 5 * S, items }));
+    rig.configure(&document(limit(1, 10), &[]));
+    rig.run_until(5 * S, &[0, 1, 2]);
+    rig.level(key_of("a"))
+}
 
-    assert_eq!([8, 9].map(level_at_expiry), [10 - 80, 0]);
+#[test]
+fn a_share_that_expires_after_a_downgrade_leaves_no_debt() {
+    assert_eq!(level_when_a_share_expires_after_a_downgrade(Cluster::bootstrapped()), 0);
 }
 
 #[test]
@@ -220,22 +219,6 @@ fn silent_nodes_leave_nothing_behind() {
 
     let ledger = rig.cluster.state.ledger();
     assert_eq!((ledger.buckets(), ledger.tables.0.len(), ledger.permits()), (0, 1, &Default::default()));
-}
-
-#[test]
-fn the_tokens_of_the_allowances_refill_from_the_first_stamp_after_the_switch() {
-    let mut rig = Rig::configured(Cluster::with_protocol(8), &document(LIMIT, &[]));
-    let key = key_of("a");
-    assert_eq!((rig.draw_limit(key), rig.bucket(key).set_aside), (0, 0));
-
-    rig.cluster.state.apply(0, 1, &Command::SetProtocol(Feature::Draws.since()));
-    rig.cluster.state = through_snapshot(&rig.cluster.state);
-    rig.now = 10 * S;
-    rig.renew(&[0, 1, 2]);
-
-    assert_eq!((rig.level(key), rig.draw_limit(key)), (57, 5));
-    rig.run_until(13 * S, &[0, 1, 2]);
-    assert_eq!(rig.level(key), 60);
 }
 
 #[test]

@@ -100,11 +100,16 @@ impl Cluster {
 
     /// Shrinks a ledger without buckets to one page and room for `buckets_max` buckets.
     pub fn shrink_ledger(&mut self, buckets_max: u64) {
-        let small = Ledger::with_bounds(1, buckets_max);
+        self.resize_ledger(1, buckets_max);
+    }
+
+    /// Gives a ledger without buckets other bounds. It keeps its rules and limits.
+    pub fn resize_ledger(&mut self, pages: usize, buckets_max: u64) {
+        let resized = Ledger::with_bounds(pages, buckets_max);
         let ledger = &mut self.state.ledger;
-        ledger.pages = small.pages;
-        ledger.census = small.census;
-        ledger.sweep = small.sweep;
+        ledger.pages = resized.pages;
+        ledger.census = resized.census;
+        ledger.sweep = resized.sweep;
     }
 
     pub fn apply(&mut self, stamped: Stamped) -> StampedOutcome {

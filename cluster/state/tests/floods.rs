@@ -8,7 +8,6 @@ use config::quota::KeyPart;
 use super::fixture::*;
 use crate::command::*;
 use crate::ids::*;
-use crate::ledger::Ledger;
 
 /// Items per entry. A real leader uses fewer.
 const BATCH: u64 = 4096;
@@ -16,7 +15,7 @@ const BATCH: u64 = 4096;
 /// A cluster with one quota of 10/s, B = 2, by tenant and client, in a ledger of `buckets_max`.
 fn cluster(buckets_max: u64) -> (Cluster, SessionId) {
     let mut cluster = Cluster::bootstrapped();
-    cluster.state.ledger = Ledger::with_bounds(crate::ledger::pages::PAGES, buckets_max);
+    cluster.resize_ledger(crate::ledger::pages::PAGES, buckets_max);
     let quotas = vec![quota("q", &[KeyPart::Tenant, KeyPart::Client], 10, 2)];
     let document = GatewayConfiguration { quotas, ..GatewayConfiguration::default() };
     cluster.document(0, &document).expect("a valid configuration");

@@ -6,7 +6,6 @@ use config::quota::{KeyPart, Limit, Plan};
 use proptest::prelude::*;
 
 use super::fixture::*;
-use crate::command::Command;
 use crate::ids::{ClusterTime, SessionId};
 use crate::ledger::rules::{Rule, without};
 use crate::perfect_bucket::PerfectBucket;
@@ -15,23 +14,22 @@ use crate::records::tenants::{TenantRecord, TenantsChange};
 const TTL: u64 = 3 * S;
 const DAY: u64 = 86_400 * S;
 
-fn monthly(tokens: u64) -> Limit {
+pub(super) fn monthly(tokens: u64) -> Limit {
     Limit { tokens, per_ns: 30 * DAY, burst: tokens }
 }
 
 /// A cluster with one node and the quota of [`document`].
-struct Rig {
-    cluster: Cluster,
+pub(super) struct Rig {
+    pub cluster: Cluster,
     session: SessionId,
 }
 
 impl Rig {
     fn new(limit: Limit) -> Self {
-        Self::speaking(4, limit)
+        Self::configured(Cluster::bootstrapped(), limit)
     }
 
-    fn speaking(protocol: u16, limit: Limit) -> Self {
-        let mut cluster = Cluster::with_protocol(protocol);
+    pub fn configured(mut cluster: Cluster, limit: Limit) -> Self {
         cluster.document(0, &document(limit, &[])).expect("a valid configuration");
         let session = cluster.session(1);
         Self { cluster, session }
@@ -41,7 +39,7 @@ impl Rig {
         self.cluster.document(at, document).expect("a valid configuration");
     }
 
-    fn set_limit(&mut self, at: u64, limit: Limit) {
+    pub fn set_limit(&mut self, at: u64, limit: Limit) {
         self.apply(at, &document(limit, &[]));
     }
 
@@ -50,13 +48,13 @@ impl Rig {
     }
 
     /// Takes up to `tokens`, reports them as spent, and returns how many there were.
-    fn spend(&mut self, at: u64, tenant: &str, tokens: u64) -> u64 {
+    pub fn spend(&mut self, at: u64, tenant: &str, tokens: u64) -> u64 {
         let lent = self.cluster.one(at, self.session, item(key_of(tenant), None, 0, 0, tokens, TTL));
         self.cluster.one(at, self.session, item(key_of(tenant), lent.lid, 0, lent.grant, 0, TTL));
         lent.grant
     }
 
-    fn left(&self, at: u64, tenant: &str) -> i64 {
+    pub fn left(&self, at: u64, tenant: &str) -> i64 {
         self.cluster.state.shadow(key_of(tenant), ClusterTime(at)).expect("the quota exists").central()
     }
 }
@@ -147,68 +145,6 @@ fn leased_tokens_are_debt_after_a_lowering_until_returned_or_covered_by_a_raise(
 }
 
 #[test]
-fn neither_the_number_of_nodes_nor_the_rate_adds_tokens() {
-    // given an empty bucket, of whose burst of 3200 each of two nodes has an allowance of 100
-    let fast = Limit { tokens: 100, per_ns: S, burst: 3_200 };
-    let mut rig = Rig::new(fast);
-    rig.cluster.session(2);
-    assert_eq!(rig.spend(0, "a", 9_999), 3_000);
-    // when a node joins, the sessions end, or the limit becomes too slow for allowances
-    rig.cluster.session(3);
-    assert_eq!([rig.left(0, "a"), rig.left(0, "new")], [0, 2_900]);
-    let mut slow = rig.cluster.clone();
-    slow.document(0, &document(monthly(3_200), &[])).expect("a valid configuration");
-    rig.cluster.state.ledger.sessions = Default::default();
-    rig.cluster.apply(stamped(0));
-    // then the ledger has room for the whole burst, and no token more
-    for state in [&rig.cluster.state, &slow.state] {
-        let shadow = |tenant| state.shadow(key_of(tenant), ClusterTime(0)).expect("the quota exists");
-        assert_eq!(shadow("a").limit().burst, 3_200);
-        assert_eq!([shadow("a").central(), shadow("new").central()], [0, 2_900]);
-    }
-}
-
-#[test]
-fn allowances_are_not_charged_to_a_key_when_its_limit_is_lowered() {
-    let mut rig = Rig::new(limit(1_000, 10_000));
-    rig.spend(0, "a", 7);
-    rig.set_limit(0, monthly(100));
-    assert_eq!([rig.left(0, "a"), rig.left(0, "new")], [93, 100]);
-}
-
-#[test]
-fn a_raise_counts_even_if_the_allowances_take_all_of_it() {
-    // A burst of 63 leaves the ledger 62, and so does one of 64.
-    let mut rig = Rig::new(limit(10, 63));
-    rig.spend(0, "a", 62);
-    rig.set_limit(0, limit(10, 64));
-    assert_eq!(rig.left(0, "a"), 1);
-}
-
-#[test]
-fn each_change_keeps_the_rule_of_its_protocol_also_through_a_snapshot() {
-    // given a raise under protocol 3, which the bucket has not gone through yet
-    let mut rig = Rig::speaking(3, monthly(10));
-    rig.spend(0, "a", 6);
-    rig.set_limit(0, monthly(100));
-    // when the cluster switches to protocol 4, and raises the limit again
-    rig.cluster.state.apply(99, 1, &Command::SetProtocol(4));
-    assert_eq!([rig.left(0, "a"), rig.left(0, "new")], [4, 10]);
-    rig.set_limit(0, monthly(300));
-    rig.cluster.state = through_snapshot(&rig.cluster.state);
-    // then only the second raise has added tokens
-    assert_eq!([rig.left(0, "a"), rig.left(0, "new")], [204, 210]);
-}
-
-#[test]
-fn protocol_1_reserves_no_allowances() {
-    let mut rig = Rig::speaking(1, limit(100, 320));
-    assert_eq!(rig.left(0, "a"), 320);
-    rig.cluster.state.apply(99, 1, &Command::SetProtocol(3));
-    assert_eq!(rig.left(0, "a"), 310);
-}
-
-#[test]
 fn a_removed_quota_comes_back_as_if_it_had_stayed() {
     // given 20 of 30 spent by one tenant, and 200 of 300 by one with its own limit
     let with_own = |own| document(monthly(30), &[("paid", monthly(own))]);
@@ -285,7 +221,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let burst = || 1..32_u64;
+    let burst = || 1..100_u64;
     prop_oneof![
         3 => (0..9_u64).prop_map(Step::WaitSeconds),
         4 => (1..20_u64).prop_map(Step::Spend),
@@ -300,7 +236,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// The match is exact because bursts below 32 have no allowances, and leases are settled at once.
+    /// The match is exact because no node draws, and leases are settled at once.
     #[test]
     fn a_tenant_gets_exactly_what_a_perfect_bucket_has_through_any_changes(
         steps in proptest::collection::vec(step(), 1..30),

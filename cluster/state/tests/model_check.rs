@@ -99,12 +99,11 @@ fn limits(burst: u64) -> EffectiveLimits {
 impl Model {
     fn new(bounds: &Bounds) -> Self {
         let mut ledger = Ledger::with_bounds(1, 64);
-        ledger.keep_spent();
+        ledger.enable_draws();
         ledger.set_limits(limits(bounds.burst));
         let sessions = 0..bounds.gateways as u64;
         let registers = sessions.map(|node| Register { node: RaftId(node), nonce: 0 });
         let sessions: Vec<SessionId> = registers.map(|register| ledger.register(&register)).collect();
-        ledger.count_nodes();
         let gateway = |session| Gateway { session, ..Gateway::default() };
         Self {
             now: 0,

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use world::UnixMs;
 
 use super::fixture::*;
+use crate::PROTOCOL_MAX;
 use crate::command::Command;
 use crate::ids::*;
 use crate::perfect_bucket::PerfectBucket;
@@ -100,9 +101,10 @@ proptest! {
         items in proptest::collection::vec((0..6_u64, 0..5_u64, 1..3_000_u64), 0..30),
         bursts in proptest::collection::vec(1..50_u64, 0..4),
         changes in 0..4_usize,
-        protocol in proptest::sample::select(vec![3, 4, crate::PROTOCOL_MAX]),
+        // A state keeps much of what older protocols have left in it.
+        first_protocol in prop_oneof![Just(PROTOCOL_MAX), 1..PROTOCOL_MAX],
     ) {
-        let mut cluster = Cluster::with_protocol(protocol).limited(10, 10);
+        let mut cluster = Cluster::with_protocol(first_protocol).limited(10, 10);
         let session = cluster.session(1);
         let mut now = 0;
         for (tenant, max, wait_ms) in items {
@@ -151,6 +153,7 @@ proptest! {
             cluster.state.apply(61, 1, &Command::Idempotency(complete));
         }
 
+        cluster.state.apply(62, 1, &Command::SetProtocol(PROTOCOL_MAX));
         let mut restored = through_snapshot(&cluster.state);
         // Both states evolve identically.
         let mut original = cluster.state;

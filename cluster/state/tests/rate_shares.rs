@@ -1,5 +1,4 @@
-//! Rate shares in the ledger under protocol 8, whose logs must replay identically. The limit is 128/s with a
-//! burst of 320, of which one node's allowance leaves 127/s and 310.
+//! Rate shares in the ledger. The limit is 128/s with a burst of 320, and no node draws.
 
 use config::gateway::GatewayConfiguration;
 
@@ -10,14 +9,24 @@ use crate::rate_shares::{ShareBatch, ShareItem, ShareOutcome};
 const TTL: u64 = 5 * S;
 
 /// `item` has `spent` and `parts`.
-fn send(cluster: &mut Cluster, at: u64, session: SessionId, item: Option<(u64, u8)>) -> ShareOutcome {
+pub(super) fn send(
+    cluster: &mut Cluster,
+    at: u64,
+    session: SessionId,
+    item: Option<(u64, u8)>,
+) -> ShareOutcome {
     let items = item.into_iter().map(|(spent, parts)| ShareItem { key: key_of("a"), spent, parts }).collect();
     cluster.batch_with_shares(at, session, vec![], Some(ShareBatch { ttl_ns: TTL, items })).1.unwrap()
 }
 
-/// The session holds a quarter: 32/s and 80 tokens.
+/// The session holds a quarter: 32/s, and the 32 tokens of one second.
 fn shared() -> (Cluster, SessionId) {
-    let mut cluster = Cluster::with_protocol(8).limited(128, 320);
+    share(Cluster::bootstrapped())
+}
+
+/// Sets the limit, and gives a new session a quarter of it.
+pub(super) fn share(cluster: Cluster) -> (Cluster, SessionId) {
+    let mut cluster = cluster.limited(128, 320);
     let session = cluster.session(1);
     assert!(send(&mut cluster, 0, session, Some((0, 8))).grants[0].is_some());
     (cluster, session)
@@ -30,12 +39,12 @@ fn level(cluster: &Cluster, at: u64) -> i64 {
 #[test]
 fn a_share_takes_its_tokens_and_its_rate_until_it_is_returned() {
     let (mut cluster, session) = shared();
-    assert_eq!(cluster.one(0, session, item(key_of("a"), None, 0, 0, 999, 0)).grant, 230);
-    assert_eq!(level(&cluster, S), 95);
+    assert_eq!(cluster.one(0, session, item(key_of("a"), None, 0, 0, 999, 0)).grant, 288);
+    assert_eq!(level(&cluster, S), 96);
 
     send(&mut cluster, S, session, Some((30, 0)));
 
-    assert_eq!([level(&cluster, S), level(&cluster, 2 * S)], [95 + 50, 95 + 50 + 127]);
+    assert_eq!([level(&cluster, S), level(&cluster, 2 * S)], [96 + 2, 96 + 2 + 128]);
 }
 
 #[test]
@@ -45,7 +54,7 @@ fn a_renewal_extends_a_share_without_naming_it() {
     let renewal = send(&mut cluster, 4 * S, session, None);
 
     assert_eq!(renewal.group.since, ClusterTime(0));
-    assert_eq!([level(&cluster, 9 * S), level(&cluster, 9 * S + S / 2)], [230, 230 + 63]);
+    assert_eq!([level(&cluster, 9 * S), level(&cluster, 9 * S + S / 8)], [288, 288 + 16]);
     through_snapshot(&cluster.state);
 }
 
@@ -54,10 +63,10 @@ fn a_late_renewal_begins_another_group_and_the_bucket_refills_from_the_old_expir
     let (mut cluster, session) = shared();
     send(&mut cluster, S, session, None);
 
-    let renewal = send(&mut cluster, 6 * S + S / 2, session, None);
+    let renewal = send(&mut cluster, 6 * S + S / 8, session, None);
 
-    assert_eq!(renewal.group.since, ClusterTime(6 * S + S / 2));
-    assert_eq!(level(&cluster, 6 * S + S / 2), 230 + 63);
+    assert_eq!(renewal.group.since, ClusterTime(6 * S + S / 8));
+    assert_eq!(level(&cluster, 6 * S + S / 8), 288 + 16);
 }
 
 #[test]
@@ -83,11 +92,11 @@ fn shares_have_at_most_half_of_a_key() {
 fn a_share_above_a_lowered_limit_stops_the_refill_and_what_it_spent_is_debt() {
     let (mut cluster, session) = shared();
     cluster.document(0, &document(limit(10, 20), &[])).unwrap();
-    assert_eq!(level(&cluster, S), 20 - 80);
+    assert_eq!(level(&cluster, S), 20 - 32);
 
-    send(&mut cluster, S, session, Some((50, 0)));
+    send(&mut cluster, S, session, Some((30, 0)));
 
-    assert_eq!([level(&cluster, S), level(&cluster, 5 * S)], [-30, 10]);
+    assert_eq!([level(&cluster, S), level(&cluster, 3 * S)], [-10, 10]);
 }
 
 #[test]
@@ -98,5 +107,5 @@ fn a_share_of_a_removed_quota_can_be_returned() {
     assert_eq!(send(&mut cluster, 0, session, Some((30, 8))).grants, [None]);
 
     cluster.document(0, &document(limit(128, 320), &[])).unwrap();
-    assert_eq!(level(&cluster, 0), 280);
+    assert_eq!(level(&cluster, 0), 290);
 }

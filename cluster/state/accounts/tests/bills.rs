@@ -1,7 +1,5 @@
 //! Overage, plans and finality in usage rows.
 
-use config::protocol::Feature;
-
 use super::*;
 
 const SOFT: &str = "q: {key: tenant, limit: {included: 100, up_to: 500}, period: month}";
@@ -48,19 +46,6 @@ fn an_overrun_of_a_hard_limit_is_not_overage() {
     let mut ledger = selling(MONTHLY);
     ledger.spend("acme", 10_005);
     assert_eq!(ledger.bill(), (10_005, 0));
-}
-
-#[test]
-fn shadow_overage_below_the_limit_is_corrected_by_the_first_report_after_the_upgrade() {
-    let mut ledger = started(1, "q: {key: tenant, limit: 100, period: month, mode: shadow}");
-    let item = ReportItem { overage: 30, ..ledger.item("acme", 10) };
-    ledger.report(0, vec![item.clone()]);
-    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
-    assert_eq!(ledger.bill(), (10, 30));
-    for bill in [(80, 0), (100, 20)] {
-        ledger.report(0, vec![item.clone()]);
-        assert_eq!(ledger.bill(), bill);
-    }
 }
 
 #[test]
@@ -130,25 +115,17 @@ fn the_overage_of_a_dry_run_is_never_mixed_with_real_overage() {
 
 #[test]
 fn a_late_first_report_is_billed_under_the_limit_that_its_api_key_had() {
-    let limit = |amount: u64| update(&format!("limits: {{q: {amount}}}")).set.amounts[0].1.into();
-    let quotas = "q: {key: [tenant, client], limit: 99, period: month}";
-
-    // The first case is how the entries of older protocols replay.
-    for (mut ledger, before, after, expected) in [
-        (selling(quotas), Some(7), Some(7), 5000),
-        (subscribing(quotas), Some(7), Some(7), 7),
-        (subscribing(quotas), Some(7), None, 7),
-        (subscribing(quotas), None, Some(3), 5000),
-    ] {
+    for (before, after, expected) in [(Some(7), Some(7), 7), (Some(7), None, 7), (None, Some(3), 5000)] {
+        let mut ledger = selling("q: {key: [tenant, client], limit: 99, period: month}");
         ledger.set("plan: pro");
-        let late = ledger.item("acme", 1);
-        let id = late.account;
-        ledger.state.configure_key_accounts(&[(id.key, before.map(limit))]);
+        ledger.create_key("ci", "acme");
+        ledger.limit_key("ci", "q", before);
+        let id = ledger.accounts().current_usage(ledger.client_key("q", "acme", "ci")).expect("a row").id;
 
         ledger.advance(FEBRUARY);
         ledger.set("plan: free");
-        ledger.state.configure_key_accounts(&[(id.key, after.map(limit))]);
-        ledger.report(0, vec![late]);
+        ledger.limit_key("ci", "q", after);
+        ledger.report(0, vec![ReportItem { used: 1, ..ReportItem::empty(id) }]);
 
         let row = ledger.stored(id).expect("it is booked");
         assert_eq!((row.limit, row.plan), (Some(expected), update("plan: pro").set.plan));
@@ -157,14 +134,15 @@ fn a_late_first_report_is_billed_under_the_limit_that_its_api_key_had() {
 
 #[test]
 fn a_place_in_the_queue_keeps_no_bill_open() {
-    // The first case is how the entries of older protocols replay.
-    for (mut ledger, is_final) in [(selling(MONTHLY), false), (subscribing(MONTHLY), true)] {
-        let queued = ReportItem { prefetch: ReportItem::QUEUED | 1, ..ledger.item("acme", 1) };
-        let id = queued.account;
-        ledger.report(0, vec![queued]);
+    assert!(is_final_with_a_place_in_the_queue(selling(MONTHLY)));
+}
 
-        ledger.skip_to(FEBRUARY);
-        ledger.report(0, vec![ReportItem::empty(id)]);
-        assert_eq!(ledger.accounts().is_final(id), is_final);
-    }
+pub(super) fn is_final_with_a_place_in_the_queue(mut ledger: Ledger) -> bool {
+    let queued = ReportItem { prefetch: ReportItem::QUEUED | 1, ..ledger.item("acme", 1) };
+    let id = queued.account;
+    ledger.report(0, vec![queued]);
+
+    ledger.skip_to(FEBRUARY);
+    ledger.report(0, vec![ReportItem::empty(id)]);
+    ledger.accounts().is_final(id)
 }

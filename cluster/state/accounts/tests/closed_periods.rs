@@ -16,7 +16,7 @@ fn bounds(ledger: &Ledger) -> (Minute, Option<Minute>) {
 
 #[test]
 fn the_next_period_starts_at_once_and_the_closed_one_keeps_its_terms() {
-    let mut ledger = subscribing(MONTHLY);
+    let mut ledger = selling(MONTHLY);
     ledger.set("plan: pro");
     let closed = ledger.spend("acme", 1200);
 
@@ -32,7 +32,7 @@ fn the_next_period_starts_at_once_and_the_closed_one_keeps_its_terms() {
 
 #[test]
 fn a_node_that_learns_of_the_closure_late_bills_under_the_old_terms_and_gets_no_lease() {
-    let mut ledger = subscribing(MONTHLY);
+    let mut ledger = selling(MONTHLY);
     ledger.set("plan: pro");
     let late = ReportItem { needed: 5, needed_min: 5, ..ledger.item("acme", 1001) };
     let id = late.account;
@@ -47,7 +47,7 @@ fn a_node_that_learns_of_the_closure_late_bills_under_the_old_terms_and_gets_no_
 
 #[test]
 fn a_repeated_id_closes_nothing_and_restores_no_settings() {
-    let mut ledger = subscribing(MONTHLY);
+    let mut ledger = selling(MONTHLY);
     close(&mut ledger, "a", "plan: pro");
     close(&mut ledger, "b", "plan: free");
     ledger.skip_to(FEBRUARY);
@@ -61,7 +61,7 @@ fn a_repeated_id_closes_nothing_and_restores_no_settings() {
 
 #[test]
 fn an_equal_request_without_an_id_is_a_repetition_for_an_hour() {
-    let mut ledger = subscribing(MONTHLY);
+    let mut ledger = selling(MONTHLY);
     for (minute, start) in [(0, 1), (0, 1), (60, 1), (61, 62)] {
         ledger.advance(START + minute);
         ledger.close(None, "q", "acme", None).expect("it is accepted");
@@ -71,7 +71,7 @@ fn an_equal_request_without_an_id_is_a_repetition_for_an_hour() {
 
 #[test]
 fn a_rejected_closure_changes_neither_the_period_nor_the_settings() {
-    let mut ledger = subscribing(MONTHLY);
+    let mut ledger = selling(MONTHLY);
     let stale = TenantUpdate { expected: Some("other".into()), ..update("plan: pro") };
     assert!(matches!(ledger.close(None, "q", "acme", Some(stale)), Err(TenantsError::Stale(_))));
 
@@ -83,7 +83,7 @@ fn a_rejected_closure_changes_neither_the_period_nor_the_settings() {
 #[test]
 fn a_change_for_the_end_of_the_period_applies_unless_the_closure_overrides_it() {
     for (settings, limit) in [("", 10), ("plan: pro", 5000)] {
-        let mut ledger = subscribing(MONTHLY);
+        let mut ledger = selling(MONTHLY);
         let period_of = Some(ledger.key("q", "acme").limit);
         let change = ScheduledChange { at: FEBRUARY, period_of, update: update("plan: free") };
         ledger.change(TenantsChange::Schedule(Arc::new(change)));
@@ -97,7 +97,7 @@ fn a_change_for_the_end_of_the_period_applies_unless_the_closure_overrides_it() 
 #[test]
 fn periods_neither_overlap_nor_leave_gaps_around_a_regular_end() {
     for settings in ["", "billing_anchor: '2027-01-31T23:59Z'", "billing_anchor: '2027-02-01T00:01Z'"] {
-        let mut ledger = subscribing("q: {key: tenant, limit: 99, period: month, keep_periods: 9}");
+        let mut ledger = selling("q: {key: tenant, limit: 99, period: month, keep_periods: 9}");
         for (id, minute) in [0, 0, 0, 1, 2, 9, 40 * DAY].into_iter().enumerate() {
             ledger.advance(FEBRUARY - 2 + minute);
             ledger.spend("acme", 1);
@@ -115,7 +115,7 @@ fn periods_neither_overlap_nor_leave_gaps_around_a_regular_end() {
 #[test]
 fn setting_the_calendar_back_undoes_only_the_closure_of_a_period_that_has_not_begun() {
     for (ahead, used) in [(DAY, 0), (365 * DAY, 70)] {
-        let mut ledger = subscribing(MONTHLY);
+        let mut ledger = selling(MONTHLY);
         ledger.spend("acme", 70);
         ledger.advance(START + ahead);
         close(&mut ledger, "a", "");

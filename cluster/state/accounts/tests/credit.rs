@@ -1,12 +1,10 @@
-//! Prepaid credit that pays before overage, and its `on_crash`.
+//! Prepaid credit that pays before overage.
 
 use super::*;
-use crate::command::ConfigChange;
 use crate::key::{ClientOrigin, KeyValues, key};
-use crate::revisions::{ChangeKind, RevisionNote};
 
 fn with_credit(settings: &str) -> Ledger {
-    let mut ledger = subscribing(&format!(
+    let mut ledger = selling(&format!(
         "q: {{key: tenant, limit: {{included: 100, up_to: 500}}, \
          period: month, overflow: credit, {settings}}},
          credit: {{key: tenant, limit: 0, period: never}}"
@@ -52,7 +50,7 @@ fn neither_the_other_order_nor_a_dry_run_spends_credit_on_overage() {
 
 #[test]
 fn a_key_with_several_parts_spends_its_own_credit() {
-    let mut ledger = subscribing(
+    let mut ledger = selling(
         "q: {key: [tenant, client, model], limit: {included: 1, up_to: 9}, \
          period: month, overflow: credit, overflow_after: included},
          credit: {key: [tenant, client, model], limit: 3, period: never}",
@@ -82,36 +80,4 @@ fn a_key_with_several_parts_spends_its_own_credit() {
         ledger.report(0, vec![item]);
         assert_eq!(ledger.accounts().current_usage(credit).map(|row| row.used), Some(2), "{name}");
     }
-}
-
-#[test]
-fn a_deduct_that_an_older_release_has_stored_only_as_yaml_applies_until_it_is_removed() {
-    let source =
-        |rest: &str| format!("routes: []\nquotas: {{q: {{key: tenant, limit: 0, period: never{rest}}}}}");
-    let json = config::gateway::parse(&source("")).expect("valid").value.to_canonical_json();
-    let apply = |ledger: &mut Ledger, request_id: u128, rest: &str| {
-        let note = RevisionNote {
-            at: world::UnixMs(0),
-            by: String::new(),
-            message: String::new(),
-            text: Some(source(rest)),
-            lasting: ChangeKind::Permanent,
-        };
-        let change = ConfigChange {
-            json: json.as_str().into(),
-            expected: None,
-            request_id,
-            note: Some(Arc::new(note)),
-        };
-        let outcome = ledger.stamp(Stamped { document: Some(change), ..stamped(0) });
-        outcome.document.expect("it was proposed").expect("it is accepted");
-    };
-    let mut ledger = subscribing("q: {key: tenant, limit: 0, period: never}");
-
-    apply(&mut ledger, 100, ", on_crash: deduct");
-    ledger.apply(&Command::SetProtocol(Feature::CreditPledges.since()));
-    assert!(!losses::is_forgiving(ledger.quota("q")));
-
-    apply(&mut ledger, 101, "");
-    assert!(losses::is_forgiving(ledger.quota("q")));
 }

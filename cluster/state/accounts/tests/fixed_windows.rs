@@ -5,10 +5,7 @@ use crate::key::limit_id;
 
 /// Two nodes with the fixed window `w` and the billed quota `q`.
 fn with_window() -> Ledger {
-    let quotas = format!("{MONTHLY}, w: {{key: address, limit: 10, period: hour}}");
-    let mut ledger = Ledger::with_protocol(9, 2, &quotas);
-    (0..2).for_each(|node| ledger.register(node));
-    ledger
+    started(2, &format!("{MONTHLY}, w: {{key: address, limit: 10, period: hour}}"))
 }
 
 impl Ledger {

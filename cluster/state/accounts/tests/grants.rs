@@ -1,14 +1,12 @@
 //! Listing and voiding grants.
 
-use config::protocol::Feature;
-
 use super::*;
 
-const CREDIT: &str = "q: {key: tenant, limit: 0, period: never}";
+pub(super) const CREDIT: &str = "q: {key: tenant, limit: 0, period: never}";
 
 impl Ledger {
     /// The amount, and whether it is a repeat.
-    fn void(&mut self, id: &str) -> Result<(u64, bool), AdjustError> {
+    pub(super) fn void(&mut self, id: &str) -> Result<(u64, bool), AdjustError> {
         let command = AccountCommand::Void(self.key("q", "acme").limit, id.into());
         let AccountOutcome::Adjusted(result) = self.commit(None, vec![command]).remove(0) else {
             panic!("a void has a result")
@@ -17,7 +15,7 @@ impl Ledger {
         result.map(|voided| (voided.amount, voided.is_repeat))
     }
 
-    fn left(&self, id: &str) -> Option<u64> {
+    pub(super) fn left(&self, id: &str) -> Option<u64> {
         self.accounts().grant(self.key("q", "acme").limit, id).map(|grant| grant.left)
     }
 }
@@ -61,17 +59,6 @@ fn resets_expired_grants_and_unknown_ids_cannot_be_voided() {
     ledger.adjust("reset", "q", "acme", AdjustmentKind::Reset).expect("a new ID");
     let errors = [AdjustError::Expired, AdjustError::NotAGrant, AdjustError::UnknownGrant];
     assert_eq!(["old", "reset", "typo"].map(|id| ledger.void(id)), errors.map(Err));
-}
-
-#[test]
-fn grants_from_before_the_upgrade_can_be_voided() {
-    let mut ledger = started(1, CREDIT);
-    ledger.grant("a", 100);
-    ledger.advance(START + 1);
-    ledger.grant("b", 50);
-    ledger.spend("acme", 30);
-    ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
-    assert_eq!((ledger.void("a"), ledger.left("b")), (Ok((70, false)), Some(50)));
 }
 
 #[test]

@@ -7,31 +7,24 @@ use crate::layouts::block::BlockV1;
 
 const HOUR: Minute = 60;
 
-fn hourly(settings: &str) -> String {
+pub(super) fn hourly(settings: &str) -> String {
     format!("q: {{key: tenant, limit: 10000, period: hour, {settings}}}")
-}
-
-fn on_protocol(protocol: u16, settings: &str) -> Ledger {
-    let mut ledger = Ledger::with_protocol(protocol, 1, &hourly(settings));
-    ledger.configure(&hourly(settings), PLANS);
-    ledger.register(0);
-    ledger
 }
 
 impl Ledger {
     /// Starts an hour, and lets the sweeps pass over all accounts.
-    fn begin_hour(&mut self, hour: Minute) {
+    pub(super) fn begin_hour(&mut self, hour: Minute) {
         self.advance(START + hour * HOUR);
         self.report(0, Vec::new());
         (1..=2).for_each(|minute| self.advance(START + hour * HOUR + minute));
         self.advance(START + hour * HOUR + 3);
     }
 
-    fn rows(&self) -> Vec<UsageRow> {
+    pub(super) fn rows(&self) -> Vec<UsageRow> {
         self.accounts().usage(None).collect()
     }
 
-    fn counts(&self) -> (u64, u64) {
+    pub(super) fn counts(&self) -> (u64, u64) {
         (self.accounts().open_row_count(), self.accounts().final_row_count())
     }
 
@@ -44,74 +37,9 @@ impl Ledger {
     }
 }
 
-/// Plans, overage, grants, models, losses, webhooks, a crash and a missing label, in 40 periods.
-fn eventful(protocol: u16) -> Ledger {
-    let mut ledger = on_protocol(protocol, "keep_periods: 36, notify_at: [50%], notify_final: true");
-    for hour in 1..=40 {
-        ledger.begin_hour(hour);
-        ledger.deliver_all();
-
-        let mut item = ledger.item("acme", 100 * u64::from(hour));
-        match hour % 7 {
-            0 => ledger.set("plan: pro"),
-            1 => drop(ledger.grant(&format!("grant-{hour}"), 5)),
-            2 => item.models.add("large", 7),
-            3 => item.lost = 9,
-            4 => item.label = None,
-            _ => {}
-        }
-        ledger.report(0, vec![item, ledger.item("globex", 1)]);
-        if hour == 19 {
-            ledger.set("plan: free");
-            ledger.register(0);
-        }
-    }
-    ledger
-}
-
-#[test]
-fn packing_changes_no_row_and_no_order() {
-    let plain = eventful(10);
-    let packed = eventful(11);
-
-    assert_eq!([plain.counts(), packed.counts()], [(74, 0), (2, 72)]);
-    let rows = packed.rows();
-    assert_eq!(rows, plain.rows());
-
-    let acme = packed.key("q", "acme");
-    let of_acme = |rows: &[UsageRow]| Vec::from_iter(rows.iter().filter(|row| row.id.key == acme).cloned());
-    assert_eq!(Vec::from_iter(packed.accounts().usage_of_key(acme)), of_acme(&rows));
-    for (position, row) in rows.iter().enumerate() {
-        let rest = &rows[position + 1..];
-        assert_eq!(Vec::from_iter(packed.accounts().usage(Some(row.id))), rest);
-        assert_eq!(
-            Vec::from_iter(packed.accounts().usage_of_tenant(acme.tenant, Some(row.id))),
-            of_acme(rest)
-        );
-    }
-
-    let grant = |ledger: &Ledger| ledger.accounts().grant(acme.limit, "grant-29").expect("it is kept");
-    assert_eq!(grant(&packed), grant(&plain));
-    assert_eq!(packed.accounts().expired_until(acme.limit), plain.accounts().expired_until(acme.limit));
-    packed.through_snapshot();
-}
-
-#[test]
-fn the_protocol_switch_packs_the_rows_that_are_already_final() {
-    let mut ledger = eventful(10);
-    let rows = ledger.rows();
-
-    ledger.apply(&Command::SetProtocol(11));
-    ledger.through_snapshot();
-    (0..2).for_each(|_| drop(ledger.commit(None, Vec::new())));
-
-    assert_eq!((ledger.counts(), ledger.rows()), ((2, 72), rows));
-    ledger.through_snapshot();
-}
-
 #[test]
 fn an_ordinary_row_takes_about_20_bytes() {
-    let mut ledger = on_protocol(11, "keep_periods: 24");
+    let mut ledger = selling(&hourly("keep_periods: 24"));
     ledger.set("plan: pro");
     for hour in 1..=25 {
         ledger.begin_hour(hour);
@@ -124,7 +52,7 @@ fn an_ordinary_row_takes_about_20_bytes() {
 
 #[test]
 fn packed_rows_are_announced_once_when_the_quota_gets_notify_final() {
-    let mut ledger = on_protocol(11, "keep_periods: 3");
+    let mut ledger = selling(&hourly("keep_periods: 3"));
     for hour in 1..=3 {
         ledger.spend("acme", 1);
         ledger.begin_hour(hour);
@@ -141,7 +69,7 @@ fn packed_rows_are_announced_once_when_the_quota_gets_notify_final() {
 
 #[test]
 fn setting_the_calendar_back_reopens_a_packed_row_with_its_usage() {
-    let mut ledger = on_protocol(11, "keep_periods: 3");
+    let mut ledger = selling(&hourly("keep_periods: 3"));
     let id = ledger.spend("acme", 7);
     ledger.begin_hour(1);
     assert_eq!(ledger.counts(), (0, 1));
@@ -161,7 +89,7 @@ fn setting_the_calendar_back_reopens_a_packed_row_with_its_usage() {
 
 #[test]
 fn queries_skip_the_history_again_one_pass_after_a_set_back() {
-    let mut ledger = on_protocol(11, "keep_periods: 9");
+    let mut ledger = selling(&hourly("keep_periods: 9"));
     for hour in 1..=5 {
         ledger.spend("acme", 1);
         ledger.begin_hour(hour);
@@ -176,7 +104,7 @@ fn queries_skip_the_history_again_one_pass_after_a_set_back() {
 #[test]
 fn notify_final_unpacks_rows_only_as_fast_as_their_webhooks_are_delivered() {
     const ROWS: u64 = 17_000;
-    let mut ledger = on_protocol(11, "keep_periods: 3");
+    let mut ledger = selling(&hourly("keep_periods: 3"));
     let first = ledger.spend("acme", 1);
     ledger.begin_hour(1);
     let accounts = ledger.state.accounts_mut();
@@ -201,7 +129,7 @@ fn notify_final_unpacks_rows_only_as_fast_as_their_webhooks_are_delivered() {
 
 #[test]
 fn a_row_with_an_open_request_is_packed_after_its_successor() {
-    let mut ledger = on_protocol(11, "keep_periods: 3");
+    let mut ledger = selling(&hourly("keep_periods: 3"));
     let streaming = ReportItem { retained: 5, ..ledger.item("acme", 1) };
     ledger.report(0, vec![streaming.clone()]);
     ledger.begin_hour(1);
@@ -218,7 +146,7 @@ fn a_row_with_an_open_request_is_packed_after_its_successor() {
 
 #[test]
 fn a_large_table_gets_extra_sweeps() {
-    let mut ledger = on_protocol(11, "keep_periods: 1");
+    let mut ledger = selling(&hourly("keep_periods: 1"));
     let first = ledger.spend("acme", 1);
     assert_eq!(ledger.accounts().extra_sweeps(), 0);
 
@@ -239,7 +167,7 @@ fn a_large_table_gets_extra_sweeps() {
 
 #[test]
 fn the_bytes_of_a_block_never_change() {
-    let ledger = on_protocol(11, "keep_periods: 1");
+    let ledger = selling(&hourly("keep_periods: 1"));
     let id = ledger.row("q", "acme").id;
     let mut account =
         Account::new(Label::of_tenant("acme"), Terms { plan: None, limit: 9, included: Some(8) });

@@ -1,14 +1,6 @@
 //! Usage that nodes have admitted without a quorum.
 
-use config::protocol::Feature;
-
 use super::*;
-
-fn one_node() -> Ledger {
-    let mut ledger = Ledger::with_protocol(Feature::AccountLocalShares.since(), 1, MONTHLY);
-    ledger.register(0);
-    ledger
-}
 
 impl Ledger {
     fn report_local(&mut self, journal: u128, seq: u64, item: ReportItem) {
@@ -21,7 +13,7 @@ impl Ledger {
 
 #[test]
 fn each_report_of_each_journal_is_booked_once() {
-    let mut ledger = one_node();
+    let mut ledger = started(1, MONTHLY);
 
     for (journal, seq) in [(7, 1), (7, 1), (8, 1), (7, 2), (7, 1)] {
         ledger.report_local(journal, seq, ledger.item("acme", 10));
@@ -32,7 +24,7 @@ fn each_report_of_each_journal_is_booked_once() {
 
 #[test]
 fn what_exceeds_the_limit_is_lost_and_not_billed() {
-    let mut ledger = one_node();
+    let mut ledger = started(1, MONTHLY);
     ledger.spend("acme", 9_000);
 
     ledger.report_local(7, 1, ledger.item("acme", 3_000));
@@ -45,7 +37,7 @@ fn what_exceeds_the_limit_is_lost_and_not_billed() {
 
 #[test]
 fn usage_of_a_final_period_joins_the_next_bill() {
-    let mut ledger = one_node();
+    let mut ledger = started(1, MONTHLY);
     let january = ledger.spend("acme", 5);
     let late = ledger.item("acme", 10);
     ledger.skip_to(FEBRUARY);

@@ -1,4 +1,4 @@
-//! Terms that are resolved on lookup, from `Feature::PlanReferences`.
+//! Terms that are resolved on lookup.
 
 use std::cell::Cell;
 
@@ -16,7 +16,7 @@ thread_local! {
     pub(in crate::accounts) static SWEEP_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-const PER_CLIENT: &str = "q: {key: [tenant, client], limit: 99, period: month}";
+pub(super) const PER_CLIENT: &str = "q: {key: [tenant, client], limit: 99, period: month}";
 
 impl Ledger {
     pub(super) fn create_key(&mut self, name: &str, tenant: &str) {
@@ -57,16 +57,11 @@ impl Ledger {
     pub(super) fn limit_of(&self, key: Key) -> u64 {
         self.accounts().position(key).expect("the calendar is known").balance.limit
     }
-
-    pub(super) fn switch_to_references(&mut self) {
-        self.apply(&Command::SetProtocol(Feature::PlanReferences.since()));
-    }
 }
 
 /// `count` tenants on the plan `pro`, of which each has used 300. The sweep visits one account per entry.
 fn with_customers(quotas: &str, count: usize) -> (Ledger, Vec<AccountId>) {
-    let mut ledger = subscribing(quotas);
-    ledger.switch_to_references();
+    let mut ledger = selling(quotas);
 
     let names: Vec<_> = (0..count).map(|number| format!("tenant-{number}")).collect();
     let id = |name| TenantId::parse(name).expect("an ID");
@@ -165,8 +160,7 @@ fn an_import_records_earlier_settings_only_for_tenants_with_accounts() {
 
 #[test]
 fn repeated_changes_of_a_tenant_keep_its_timeline_short() {
-    let mut ledger = subscribing(PER_CLIENT);
-    ledger.switch_to_references();
+    let mut ledger = selling(PER_CLIENT);
     let item = |client: usize| {
         let key = ledger.client_key("q", "acme", &client.to_string());
         ReportItem { used: 1, ..ReportItem::empty(ledger.accounts().current_usage(key).expect("a row").id) }
@@ -253,39 +247,25 @@ fn a_packed_account_that_a_set_back_has_reopened_follows_the_edits() {
     assert_eq!(ledger.accounts().replay.horizon.obsolete, ledger.accounts().replay.horizon.latest.serial);
 }
 
-#[test]
-fn the_sweep_removes_the_copies_from_before_the_switch() {
-    let mut ledger = subscribing(MONTHLY);
-    ledger.set("plan: pro");
-    let key = ledger.key("q", "acme");
-    let copies =
-        |ledger: &Ledger| ledger.accounts().quotas.get(key.limit).map(|it| it.overrides.iter().count());
-    ledger.switch_to_references();
-    assert_eq!(copies(&ledger), Some(1));
-
-    (1..=DAY).for_each(|minutes| ledger.advance(START + minutes));
-
-    assert_eq!((copies(&ledger), ledger.limit_of(key)), (Some(0), 5000));
-}
-
-#[test]
-fn the_limits_of_many_api_keys_are_copied_in_parts() {
-    let mut ledger = subscribing(PER_CLIENT);
-    ledger.apply(&Command::SetProtocol(Feature::CreditPledges.since()));
+/// Creates API keys of `acme` with a limit of 7, more than two entries can copy. Returns their names.
+pub(super) fn create_keys_with_limits(ledger: &mut Ledger) -> Vec<String> {
     let names: Vec<_> = (0..2 * BACKFILL_KEYS + 50).map(|number| format!("key-{number}")).collect();
     for name in &names {
         ledger.create_key(name, "acme");
         ledger.limit_key(name, "q", Some(7));
     }
-    let unlimited = |ledger: &Ledger| -> Vec<&String> {
-        names.iter().filter(|name| ledger.limit_of(ledger.client_key("q", "acme", name)) != 7).collect()
-    };
+    names
+}
 
-    // The copies apply until the backfill has replaced them.
-    ledger.switch_to_references();
-    assert_eq!(unlimited(&ledger).len(), 0);
-    ledger.through_snapshot();
-    (0..2).for_each(|_| ledger.report(0, Vec::new()));
+pub(super) fn keys_without_their_limit<'a>(ledger: &Ledger, names: &'a [String]) -> Vec<&'a String> {
+    names.iter().filter(|name| ledger.limit_of(ledger.client_key("q", "acme", name)) != 7).collect()
+}
+
+#[test]
+fn the_limits_of_many_api_keys_are_copied_in_parts() {
+    let mut ledger = selling(PER_CLIENT);
+    let names = create_keys_with_limits(&mut ledger);
+    let unlimited = |ledger: &Ledger| keys_without_their_limit(ledger, &names);
     assert_eq!(unlimited(&ledger).len(), 0);
 
     // With another period it is a new quota, in which the keys have other hashes.

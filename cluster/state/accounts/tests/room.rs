@@ -8,25 +8,31 @@ use super::*;
 use crate::keyring::{ApiKey, KeyHash, KeyringChange};
 use crate::tests::fixture::through_snapshot;
 
-const QUOTAS: &str = "q: {key: tenant, limit: 10000, period: month, keep_periods: 12},
+pub(super) const QUOTAS: &str = "q: {key: tenant, limit: 10000, period: month, keep_periods: 12},
     slots: {key: tenant, concurrent: 5},
     team: {key: [tenant, client], limit: 100, period: month},
     user: {key: client, limit: 100, period: month}";
 
-/// A table of 8 accounts. `acme` has an entry in the configuration.
-fn small(protocol: u16) -> Ledger {
-    let mut ledger = Ledger::with_protocol(protocol, 1, QUOTAS);
+/// Gives the ledger a table of 8 accounts, and `acme` an entry in the configuration.
+fn shrink(mut ledger: Ledger) -> Ledger {
     ledger.configure(QUOTAS, "plans: {free: {limits: {q: 10}}}, tenants: {acme: {plan: free}}");
-    ledger.register(0);
     ledger.state.accounts_mut().store = Store::with_capacity(8);
     ledger
 }
 
-/// Filled by tenants that only tokens name.
-fn full(protocol: u16) -> Ledger {
-    let mut ledger = small(protocol);
+/// As [`shrink`], and fills the table with tenants that only tokens name.
+pub(super) fn fill(ledger: Ledger) -> Ledger {
+    let mut ledger = shrink(ledger);
     assert_eq!((0..20).filter(|n| ledger.opens("q", &format!("token-{n}"), None)).count(), 8);
     ledger
+}
+
+fn small() -> Ledger {
+    shrink(started(1, QUOTAS))
+}
+
+fn full() -> Ledger {
+    fill(started(1, QUOTAS))
 }
 
 fn create_key(name: &str, tenant: &str) -> Command {
@@ -56,7 +62,7 @@ impl Ledger {
     }
 
     /// Whether a request for a lease opens an account. A holder must have predicted that.
-    fn opens(&mut self, quota: &str, tenant: &str, client: Option<(&str, &str)>) -> bool {
+    pub(super) fn opens(&mut self, quota: &str, tenant: &str, client: Option<(&str, &str)>) -> bool {
         let item = self.lease_request(quota, tenant, client);
         let id = item.account;
         let has_room = self.accounts().has_room(id.key, || item.label.clone().unwrap_or_default());
@@ -73,7 +79,7 @@ impl Ledger {
 
 #[test]
 fn an_entry_a_record_or_an_api_key_gets_a_tenant_an_account() {
-    let mut ledger = full(11);
+    let mut ledger = full();
     let mut record = update("plan: free");
     record.set.id = TenantId::parse("recorded").expect("a valid ID");
     ledger.stamp(Stamped { tenants: Some(TenantsChange::Merge(vec![record])), ..stamped(0) });
@@ -89,17 +95,8 @@ fn an_entry_a_record_or_an_api_key_gets_a_tenant_an_account() {
 }
 
 #[test]
-fn before_protocol_11_a_full_table_rejects_every_tenant() {
-    let mut ledger = full(10);
-    assert!(!ledger.opens("q", "acme", None));
-
-    ledger.apply(&Command::SetProtocol(11));
-    assert!(ledger.opens("q", "acme", None));
-}
-
-#[test]
 fn a_tenant_with_usage_is_not_locked_out_by_a_new_period() {
-    let mut ledger = full(11);
+    let mut ledger = full();
     ledger.skip_to(FEBRUARY);
 
     assert!(ledger.opens("q", "token-0", None));
@@ -110,7 +107,7 @@ fn a_tenant_with_usage_is_not_locked_out_by_a_new_period() {
 
 #[test]
 fn the_history_of_known_tenants_takes_no_room_and_that_of_others_does() {
-    let mut ledger = small(11);
+    let mut ledger = small();
     for month in 0..10 {
         ledger.skip_to(FEBRUARY + month * 31 * DAY);
         ledger.spend("acme", 1);
@@ -126,7 +123,7 @@ fn the_history_of_known_tenants_takes_no_room_and_that_of_others_does() {
 
 #[test]
 fn the_sweep_recounts_a_tenant_that_becomes_known_or_unknown() {
-    let mut ledger = small(11);
+    let mut ledger = small();
     ledger.spend("globex", 1);
     ledger.skip_to(FEBRUARY);
     ledger.spend("globex", 1);
@@ -144,8 +141,7 @@ fn the_sweep_recounts_a_tenant_that_becomes_known_or_unknown() {
 
 #[test]
 fn a_restored_state_knows_the_same_tenants() {
-    let mut ledger = Ledger::with_protocol(11, 1, QUOTAS);
-    ledger.register(0);
+    let mut ledger = started(1, QUOTAS);
     ledger.apply(&create_key("k", "globex"));
     ledger.spend("globex", 1);
 
@@ -157,7 +153,7 @@ fn a_restored_state_knows_the_same_tenants() {
 
 #[test]
 fn an_api_key_always_gets_its_own_account_but_the_client_of_a_token_does_not() {
-    let mut ledger = full(11);
+    let mut ledger = full();
     assert!(ledger.opens("user", "", Some(("k", "api-key"))));
     assert!(!ledger.opens("user", "", Some(("invented", "issuer:idp"))));
     assert_eq!(ledger.counted(), 8);
@@ -165,7 +161,7 @@ fn an_api_key_always_gets_its_own_account_but_the_client_of_a_token_does_not() {
 
 #[test]
 fn a_known_tenant_can_invent_only_its_allowance_and_its_share() {
-    let mut ledger = small(11);
+    let mut ledger = small();
     for batch in 0..3 {
         let request = |n| ledger.lease_request("team", "acme", Some((&format!("{batch}-{n}"), "issuer:idp")));
         ledger.report(0, (0..500).map(request).collect());

@@ -5,18 +5,15 @@ use super::scenarios::send;
 use crate::accounts::AdjustmentKind;
 use crate::holder::RejectionReason;
 
-fn selling(quotas: &str) -> Rig {
-    let mut rig = Rig::new(0, 3, quotas);
-    rig.enable_billing();
-    rig.run(1_000);
-    rig
-}
-
 fn with_credit(limit: u64, credit: u64) -> Rig {
-    let mut rig = selling(&format!(
-        "q: {{key: tenant, limit: {limit}, period: month, overflow: credit}}, \
+    let mut rig = Rig::new(
+        0,
+        3,
+        &format!(
+            "q: {{key: tenant, limit: {limit}, period: month, overflow: credit}}, \
          credit: {{key: tenant, limit: 0, period: never}}"
-    ));
+        ),
+    );
     rig.ledger.adjust("order", "credit", "acme", AdjustmentKind::Grant(credit)).expect("a new ID");
     rig.run(1_000);
     rig
@@ -28,7 +25,7 @@ fn used(rig: &Rig) -> [u64; 2] {
 
 #[test]
 fn a_soft_limit_admits_exactly_up_to_its_bound() {
-    let mut rig = selling("q: {key: tenant, limit: {included: 100, up_to: 400}, period: month}");
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: {included: 100, up_to: 400}, period: month}");
     send(&mut rig, 410, 1);
     let row = rig.ledger.row("q", "acme");
     assert_eq!((rig.admitted(), row.used, row.overage), (400, 100, 300));
@@ -42,18 +39,6 @@ fn credit_pays_only_after_the_last_included_unit() {
         assert_eq!(used(&rig), [400, from_credit]);
         assert_eq!(rig.denied(RejectionReason::Exhausted), calls - 400 - from_credit);
     }
-}
-
-#[test]
-fn before_protocol_10_requests_wait_while_open_reservations_hold_the_included_amount() {
-    let mut rig = with_credit(100, 500);
-    rig.call(
-        0,
-        Call { charges: vec![("q", 100)], used_percent: 1, lasts_ms: 20_000, ..Call::new("acme", "q") },
-    );
-    rig.run(10_000);
-    send(&mut rig, 3, 5);
-    assert_eq!((used(&rig), rig.denied(RejectionReason::Reserved)), ([0, 0], 3));
 }
 
 #[test]
@@ -71,7 +56,7 @@ fn a_dead_node_does_not_keep_a_customer_from_its_credit() {
 #[test]
 fn an_open_request_delays_only_its_own_bill() {
     for settings in ["limit: 1000", "limit: unlimited", "limit: 0, mode: shadow"] {
-        let mut rig = selling(&format!("q: {{key: tenant, {settings}, period: minute}}"));
+        let mut rig = Rig::new(0, 3, &format!("q: {{key: tenant, {settings}, period: minute}}"));
         let ids = ["slow", "acme"].map(|tenant| rig.ledger.row("q", tenant).id);
         rig.call(0, Call { lasts_ms: 90_000, ..Call::new("slow", "q") });
         rig.call(0, Call::new("acme", "q"));
@@ -85,7 +70,7 @@ fn an_open_request_delays_only_its_own_bill() {
 
 #[test]
 fn only_the_first_rejection_with_a_remainder_is_reported() {
-    let mut rig = selling("q: {key: tenant, limit: 10, period: month, notify_at: [100%]}");
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: 10, period: month, notify_at: [100%]}");
     let mut entries = Vec::new();
     for (call, due) in [0, 0, 0, 1, 1, 1].into_iter().enumerate() {
         rig.call(call % 3, Call { charges: vec![("q", 3)], ..Call::new("acme", "q") });

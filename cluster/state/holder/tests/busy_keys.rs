@@ -19,7 +19,7 @@ fn send_for(rig: &mut Rig, seconds: u64) {
 #[test]
 fn a_busy_key_is_reported_about_once_per_second() {
     for limit in ["10000", "10000000", "unlimited"] {
-        let mut rig = Rig::with_large_draws(1, &format!("q: {{key: tenant, limit: {limit}, period: month}}"));
+        let mut rig = Rig::new(0, 1, &format!("q: {{key: tenant, limit: {limit}, period: month}}"));
         send_for(&mut rig, 5);
         rig.items = 0;
         rig.entries = 0;

@@ -7,7 +7,6 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use config::protocol::Feature;
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
@@ -70,15 +69,9 @@ fn now(holder: &Holder) -> BootNs {
 
 impl Model {
     fn new(nodes: usize, requests: Requests) -> Self {
-        let protocol = Feature::Subscriptions.since();
-        let ledger = Ledger::with_protocol(
-            protocol,
-            nodes,
-            &format!("q: {{key: tenant, limit: {LIMIT}, period: month}}"),
-        );
+        let ledger = Ledger::new(nodes, &format!("q: {{key: tenant, limit: {LIMIT}, period: month}}"));
         let holders = (1..=nodes).map(|nonce| {
             let mut holder = Holder::new(nonce as u128, Bounds { keys_max: 100, waiters_max: 100 });
-            holder.set_protocol(protocol);
             holder.set_view_lease(BootNs(u64::MAX));
             holder
         });

@@ -1,11 +1,8 @@
 //! Credit that backs reservations, and what a failed node costs a key.
 
-use config::protocol::Feature;
-
 use super::faults::seeds;
 use super::rig::{Call, Rig};
 use super::scenarios::send;
-use crate::command::Command;
 use crate::holder::RejectionReason;
 
 const MONTH: u64 = 1_000;
@@ -21,7 +18,7 @@ fn quotas(month: &str, credit: &str) -> String {
 }
 
 fn rig(quotas: &str) -> Rig {
-    let mut rig = Rig::with_pledges(0, quotas);
+    let mut rig = Rig::new(0, 3, quotas);
     rig.extra_capacity = 10 * CREDIT;
     rig
 }
@@ -95,21 +92,6 @@ fn a_crash_or_a_stop_without_a_quorum_costs_credit_only_with_deduct() {
             assert_eq!(credit(&rig), (CREDIT - lost, 0), "{month}, {settings}");
             assert_eq!(rig.ledger.row("q", "acme").lost, MONTH);
         }
-    }
-}
-
-#[test]
-fn the_protocol_switch_returns_lost_credit_unless_deduct_is_written() {
-    for (settings, lost) in [("", 0), (DEDUCT, 4_000)] {
-        let mut rig = Rig::with_large_draws(3, &quotas("", settings));
-        rig.call(0, call(4_000, 1, 60_000));
-        rig.run(1_000);
-        rig.crash(0, 100);
-        rig.run(3_000);
-        assert_eq!(credit(&rig), (CREDIT - 4_000, 0));
-
-        rig.ledger.apply(&Command::SetProtocol(Feature::CreditPledges.since()));
-        assert_eq!(credit(&rig), (CREDIT - lost, 0));
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use config::protocol::Feature;
 use world::BootNs;
 
 use super::rig::{Call, Rig};
@@ -30,18 +29,14 @@ struct Fixture {
 impl Fixture {
     /// One unit is used and not reported, and its cell is lent.
     fn new() -> Self {
-        Self::with_protocol(Feature::Billing.since())
-    }
-
-    fn with_protocol(protocol: u16) -> Self {
-        let mut fixture = Self::registered(protocol, &hourly(LIMIT));
+        let mut fixture = Self::registered(&hourly(LIMIT));
         fixture.spend_in_holder();
         fixture
     }
 
     /// The node has one idle slot, and its cell is lent.
     fn with_slot() -> Self {
-        let mut fixture = Self::registered(Feature::Billing.since(), "q: {key: tenant, concurrent: 5}");
+        let mut fixture = Self::registered("q: {key: tenant, concurrent: 5}");
         let request =
             Request { tenant: None, charges: &[fixture.charge], label: &|_| Label::of_tenant("acme") };
         fixture.holder.enqueue(fixture.now, &request);
@@ -55,8 +50,8 @@ impl Fixture {
         fixture
     }
 
-    fn registered(protocol: u16, quotas: &str) -> Self {
-        let ledger = Ledger::with_protocol(protocol, 1, quotas);
+    fn registered(quotas: &str) -> Self {
+        let ledger = Ledger::new(1, quotas);
         let key = ledger.key("q", "acme");
         let charge = Charge { key, overflow: None, amount: 1, is_shadow: false, wait: None };
         let mut holder = Holder::new(1, Bounds { keys_max: 100, waiters_max: 100 });
@@ -178,20 +173,18 @@ fn a_cell_that_is_used_directly_after_its_review_is_not_dropped() {
 
 #[test]
 fn an_open_request_does_not_keep_the_next_period_off_the_fast_path() {
-    for protocol in [4, Feature::Billing.since()] {
-        let mut fixture = Fixture::with_protocol(protocol);
-        let _open = fixture.reserve().expect("the cell is lent");
-        fixture.ledger.advance(START + 60);
-        assert!(fixture.reserve().is_none());
+    let mut fixture = Fixture::new();
+    let _open = fixture.reserve().expect("the cell is lent");
+    fixture.ledger.advance(START + 60);
+    assert!(fixture.reserve().is_none());
 
-        // The holder may draw once it has reported in the new period.
-        fixture.observe();
-        fixture.poll_and_commit();
-        fixture.observe();
-        fixture.spend_in_holder();
+    // The holder may draw once it has reported in the new period.
+    fixture.observe();
+    fixture.poll_and_commit();
+    fixture.observe();
+    fixture.spend_in_holder();
 
-        assert_eq!(fixture.spend(), LIMIT - 2);
-    }
+    assert_eq!(fixture.spend(), LIMIT - 2);
 }
 
 #[test]
@@ -216,7 +209,7 @@ fn send_steadily(rig: &mut Rig, tenants: u64) {
 #[test]
 fn steady_traffic_stays_on_the_fast_path() {
     for (limit, tenants) in [(10_000, 1_000), (10_000, 30), (10_000_000, 1_000), (10_000_000, 30)] {
-        let mut rig = Rig::with_large_draws(1, &format!("q: {{key: tenant, limit: {limit}, period: month}}"));
+        let mut rig = Rig::new(0, 1, &format!("q: {{key: tenant, limit: {limit}, period: month}}"));
         send_steadily(&mut rig, tenants);
         rig.fast_path_misses = 0;
 
@@ -239,7 +232,7 @@ fn a_busy_tenant_stays_on_the_fast_path_with_slots_and_over_its_quota() {
         ("q: {key: tenant, limit: 0, period: month}", 3_000),
     ];
     for (quotas, rejections) in cases {
-        let mut rig = Rig::with_pledges(0, quotas);
+        let mut rig = Rig::new(0, 3, quotas);
         send_steadily(&mut rig, 1);
         send_steadily(&mut rig, 1);
         rig.fast_path_misses = 0;

@@ -88,21 +88,7 @@ fn run(seed: u64) {
     rig.loss_percent = rig.rng.pick(&[0, 2, 20]);
     rig.late_percent = rig.rng.pick(&[0, 2, 20]);
     rig.delay_ms = rig.rng.pick(&[1, 30, 200]);
-    let upgrade_step = rig.rng.pick(&[0, 0, 500]);
-    let large_draws_step = if seed % 4 < 2 { upgrade_step + 400 } else { 0 };
     for step in 0..1_000 {
-        if step == upgrade_step {
-            rig.enable_pipelining();
-        }
-        if step == upgrade_step + 300 * (seed % 2) {
-            rig.enable_billing();
-        }
-        if step == upgrade_step + 350 {
-            rig.enable_shared_queues();
-        }
-        if step == large_draws_step {
-            rig.enable_large_draws();
-        }
         let node = rig.rng.below(nodes as u64) as usize;
         let call = random_call(&mut rig);
         rig.call(node, call);

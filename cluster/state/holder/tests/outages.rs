@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::protocol::Feature;
 use config::quorum_loss::{OutagePolicy, RateLimits};
 use world::{BootNs, UnixMs};
 
@@ -27,11 +26,9 @@ struct Survivor {
 impl Survivor {
     /// Registered, and with a quorum.
     fn new(limit: &str) -> Self {
-        let protocol = Feature::AccountLocalShares.since();
         let quotas = format!("q: {{key: tenant, {limit}, on_quorum_loss: local-share}}");
-        let ledger = Ledger::with_protocol(protocol, 3, &quotas);
-        let mut holder = Holder::new(7, Bounds { keys_max: 10_000, waiters_max: 100 });
-        holder.set_protocol(protocol);
+        let ledger = Ledger::new(3, &quotas);
+        let holder = Holder::new(7, Bounds { keys_max: 10_000, waiters_max: 100 });
 
         let mut node = Self { ledger, holder, now: BootNs(0), disk: BTreeMap::new() };
         node.follow_leader();

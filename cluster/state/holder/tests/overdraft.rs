@@ -8,7 +8,7 @@ fn rig(settings: &str) -> Rig {
         "q: {{key: tenant, limit: 1000, period: month, overdraft: one-request, {settings}}},
          credit: {{key: tenant, limit: 9000, period: never, overdraft: one-request}}"
     );
-    Rig::with_large_draws(3, &quotas)
+    Rig::new(0, 3, &quotas)
 }
 
 fn turn(amount: u64, used_percent: u64) -> Call {
@@ -96,22 +96,11 @@ fn forgiving_a_crash_does_not_forgive_what_a_client_has_lost() {
 }
 
 #[test]
-fn nothing_is_waived_until_every_node_can_read_such_reports() {
-    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: 1000, period: month}");
-    rig.enable_shared_queues();
-    rig.waived_percent = Some(100);
-    run_batch(&mut rig, 1, &turn(100, 0));
-
-    let row = rig.ledger.row("q", "acme");
-    assert_eq!((row.used, row.overage, row.waived, row.remaining), (0, 0, 0, Some(900)));
-}
-
-#[test]
 fn credit_pays_before_overage_and_only_the_cap_is_overdrawn() {
     let quotas = "q: {key: tenant, limit: {included: 200, up_to: 500}, period: month, wait: 10m,
                       overdraft: one-request, overflow: credit, overflow_after: included},
                   credit: {key: tenant, limit: 310, period: never, overdraft: one-request}";
-    let mut rig = Rig::with_large_draws(3, quotas);
+    let mut rig = Rig::new(0, 3, quotas);
     rig.waived_percent = Some(100);
     let billed = |rig: &Rig| {
         let row = rig.ledger.row("q", "acme");

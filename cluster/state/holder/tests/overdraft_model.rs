@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::protocol::Feature;
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
@@ -124,12 +123,9 @@ struct Model {
 
 impl Model {
     fn new(scenario: Scenario) -> Self {
-        let feature = if scenario.has_prefetch { Feature::CreditPrefetch } else { Feature::CreditPledges };
-        let protocol = feature.since();
-        let ledger = Ledger::with_protocol(protocol, 2, &scenario.quotas());
+        let ledger = Ledger::new(2, &scenario.quotas());
         let holders = [10, 20].map(|nonce| {
             let mut holder = Holder::new(nonce, Bounds { keys_max: 100, waiters_max: 100 });
-            holder.set_protocol(protocol);
             holder.set_view_lease(BootNs(u64::MAX));
             holder
         });

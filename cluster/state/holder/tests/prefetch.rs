@@ -18,7 +18,7 @@ fn with_overflow(month: &str, credit: &str) -> String {
 }
 
 fn granted(quotas: &str, quota: &str, amount: u64) -> Rig {
-    let mut rig = Rig::with_credit_prefetch(quotas);
+    let mut rig = Rig::new(0, 3, quotas);
     rig.ledger.adjust("order", quota, "acme", AdjustmentKind::Grant(amount)).expect("a new ID");
     // A month admits more than its limit while its credit backs it.
     if quota == "credit" {
@@ -82,7 +82,7 @@ fn every_use_of_credit_costs_as_little_as_a_monthly_quota() {
     ];
 
     for per_s in [6, 100] {
-        let [_, _, monthly_entries] = steady_costs(Rig::with_credit_prefetch(MONTHLY), &fixed, per_s);
+        let [_, _, monthly_entries] = steady_costs(Rig::new(0, 3, MONTHLY), &fixed, per_s);
         for (quotas, quota, amount, call) in cases {
             let [waited, misses, entries] = steady_costs(granted(quotas, quota, amount), call, per_s);
 
@@ -152,7 +152,7 @@ fn a_crash_loses_a_small_part_of_the_grants_and_of_the_remaining_balance() {
 
 #[test]
 fn a_reset_does_not_increase_the_prefetch() {
-    let mut rig = Rig::with_credit_prefetch("q: {key: tenant, limit: 10000, period: month}");
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: 10000, period: month}");
     rig.call(1, costing("q", 9_000));
     rig.run(2_000);
     rig.ledger.adjust("ticket", "q", "acme", AdjustmentKind::Reset).expect("a new ID");
@@ -188,24 +188,6 @@ fn a_void_after_a_recall_removes_the_prefetch_too() {
     let row = rig.ledger.row("q", "acme");
     assert_eq!((row.used, row.remaining), (200, Some(0)));
     rig.ledger.through_snapshot();
-}
-
-#[test]
-fn credit_is_neither_prefetched_nor_recalled_while_an_older_node_may_run() {
-    let mut rig = Rig::with_pledges(0, &with_overflow("limit: 10", ""));
-    rig.ledger.adjust("order", "credit", "acme", AdjustmentKind::Grant(10_200)).expect("a new ID");
-    rig.run(600);
-    keep_busy(&mut rig, 0, "credit");
-    rig.run(1_500);
-    assert_eq!(rig.ledger.row("credit", "acme").reserved, 0);
-
-    rig.call(0, Call { lasts_ms: 60_000, ..costing("credit", 1) });
-    rig.run(100);
-    rig.call(1, costing("q", 10_010));
-    rig.run(100);
-
-    let credit = rig.ledger.accounts().position(rig.ledger.key("credit", "acme")).expect("the quota exists");
-    assert!(!credit.balance.is_constrained);
 }
 
 #[test]

@@ -9,10 +9,7 @@ fn rig() -> Rig {
     let quotas = "company: {key: all, limit: 10000, period: month, wait: 10m},
                   team: {key: tenant, limit: 1000, period: month, wait: 10m},
                   slots: {key: all, concurrent: 100}";
-    let mut rig = Rig::new(0, 3, quotas);
-    rig.enable_shared_queues();
-    rig.run(1_000);
-    rig
+    Rig::new(0, 3, quotas)
 }
 
 fn turn(tenant: &str, amount: u64) -> Call {

@@ -4,13 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::protocol::Feature;
 use config::quota::{Mode, QuotaKind};
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AccountCommand, AccountId, Accounts, CalendarChange, Label, UsageRow};
-use crate::command::Command;
 use crate::holder::{
     Bounds, Charge, Decision, Holder, LastReports, RejectionReason, Request, Settlement, Tickets, WaiterId,
 };
@@ -155,26 +153,9 @@ pub struct Rig {
 impl Rig {
     /// Returns when all holders have registered.
     pub fn new(seed: u64, nodes: usize, quotas: &str) -> Self {
-        Self::start(seed, Ledger::new(nodes, quotas))
-    }
-
-    pub fn with_large_draws(nodes: usize, quotas: &str) -> Self {
-        Self::start(0, Ledger::with_protocol(Feature::LargeDraws.since(), nodes, quotas))
-    }
-
-    pub fn with_pledges(seed: u64, quotas: &str) -> Self {
-        Self::start(seed, Ledger::with_protocol(Feature::CreditPledges.since(), 3, quotas))
-    }
-
-    pub fn with_credit_prefetch(quotas: &str) -> Self {
-        Self::start(0, Ledger::with_protocol(Feature::CreditPrefetch.since(), 3, quotas))
-    }
-
-    fn start(seed: u64, ledger: Ledger) -> Self {
-        let nodes = ledger.nodes.len();
         let mut rig = Self {
             rng: Rng(seed),
-            ledger,
+            ledger: Ledger::new(nodes, quotas),
             nodes: (0..nodes).map(|_| Node::default()).collect(),
             now_ms: 0,
             minute_ms: 60_000,
@@ -201,23 +182,6 @@ impl Rig {
         rig.schedule(0, Event::Probe);
         rig.run(1_000);
         rig
-    }
-
-    /// Switches the ledger from protocol 4 to one with several pending reports.
-    pub fn enable_pipelining(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(Feature::Pipelining.since()));
-    }
-
-    pub fn enable_billing(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
-    }
-
-    pub fn enable_shared_queues(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(Feature::SharedQueues.since()));
-    }
-
-    pub fn enable_large_draws(&mut self) {
-        self.ledger.apply(&Command::SetProtocol(Feature::LargeDraws.since()));
     }
 
     fn now(&self) -> BootNs {
@@ -313,7 +277,6 @@ impl Rig {
     fn poll(&mut self, node: usize) {
         let now = self.now();
         let Some(process) = &mut self.nodes[node].process else { return };
-        process.holder.set_protocol(self.ledger.state.protocol());
         let poll = process.holder.poll(now);
 
         let poll_at = poll.next_at.map(|at| at.0.div_ceil(MS).max(self.now_ms));

@@ -214,10 +214,9 @@ fn a_slow_replica_does_not_blame_a_tenant_that_is_far_below_its_limit() {
     assert_eq!(Vec::from_iter(rig.denials), [(RejectionReason::Undecided, 1)]);
 }
 
-/// One node whose reports take 200 ms, and that may have several pending.
+/// One node whose reports take 200 ms.
 fn distant_node(quotas: &str) -> Rig {
     let mut rig = Rig::new(0, 1, quotas);
-    rig.enable_pipelining();
     rig.delay_ms = 100;
     rig
 }
@@ -253,7 +252,6 @@ fn a_lost_report_is_booked_although_its_successor_arrives_first() {
 fn a_holder_is_not_synced_while_a_pending_report_withholds_a_draw() {
     // given two nodes with a draw of 1 each, and a lease that constrains the account
     let mut rig = Rig::new(0, 2, &monthly("1000"));
-    rig.enable_pipelining();
     rig.delay_ms = 100;
     let call =
         |tenant, amount| Call { charges: vec![("q", amount)], lasts_ms: 9_000, ..Call::new(tenant, "q") };

@@ -13,7 +13,7 @@ fn tenants_well_within_their_limit_rarely_wait() {
     const TENANTS: u64 = 30;
     for (limit, period) in [(60, "minute"), (100, "minute"), (60, "hour")] {
         for (nodes, is_sticky) in [(3, false), (3, true), (5, false), (5, true)] {
-            let mut rig = Rig::with_large_draws(nodes, &quota(limit, period));
+            let mut rig = Rig::new(0, nodes, &quota(limit, period));
             let entries = rig.entries;
 
             // 30 % of the limit in one minute.
@@ -38,7 +38,7 @@ fn tenants_well_within_their_limit_rarely_wait() {
 fn a_tenant_gets_exactly_its_limit_at_any_speed() {
     for limit in [1, 10, 19, 60, 99, 100] {
         for (nodes, pause_ms) in [(3, 0), (3, 400), (5, 3), (5, 400), (9, 3)] {
-            let mut rig = Rig::with_large_draws(nodes, &quota(limit, "minute"));
+            let mut rig = Rig::new(0, nodes, &quota(limit, "minute"));
             send(&mut rig, limit + 10, pause_ms);
             assert_eq!((rig.admitted(), rig.denied(RejectionReason::Exhausted)), (limit, 10));
         }
@@ -47,7 +47,7 @@ fn a_tenant_gets_exactly_its_limit_at_any_speed() {
 
 #[test]
 fn a_crash_costs_one_draw_in_its_own_period() {
-    let mut rig = Rig::with_large_draws(3, &quota(100, "minute"));
+    let mut rig = Rig::new(0, 3, &quota(100, "minute"));
     rig.crash(0, 500);
     rig.run(3_000);
     send(&mut rig, 110, 10);
@@ -60,7 +60,7 @@ fn a_crash_costs_one_draw_in_its_own_period() {
 
 #[test]
 fn a_node_that_has_just_failed_causes_no_429_and_holds_nothing_in_later_periods() {
-    let mut rig = Rig::with_large_draws(3, &quota(60, "minute"));
+    let mut rig = Rig::new(0, 3, &quota(60, "minute"));
     rig.crash(2, 600_000);
 
     // Two of every three requests reach a node.
@@ -74,7 +74,7 @@ fn a_node_that_has_just_failed_causes_no_429_and_holds_nothing_in_later_periods(
 
 #[test]
 fn the_draw_of_a_node_that_stays_down_counts_as_spent() {
-    let mut rig = Rig::with_large_draws(3, &quota(60, "hour"));
+    let mut rig = Rig::new(0, 3, &quota(60, "hour"));
     rig.crash(2, 600_000);
     send(&mut rig, 90, 10);
     rig.run(5_000);
@@ -88,7 +88,7 @@ fn the_draw_of_a_node_that_stays_down_counts_as_spent() {
 #[test]
 fn a_limit_is_exhausted_after_one_node_has_restarted_and_another_stays_down() {
     // Under this limit, 2 are set aside for one node, but 5 for two.
-    let mut rig = Rig::with_large_draws(3, &quota(59, "hour"));
+    let mut rig = Rig::new(0, 3, &quota(59, "hour"));
     rig.crash(0, 500);
     rig.run(3_000);
     rig.crash(2, 600_000);
@@ -103,26 +103,8 @@ fn a_limit_is_exhausted_after_one_node_has_restarted_and_another_stays_down() {
 #[test]
 fn a_limit_without_draws_counts_down_at_any_node() {
     for (nodes, pause_ms) in [(3, 200), (5, 30), (3, 1_500)] {
-        let mut rig = Rig::with_large_draws(nodes, &quota(10, "hour"));
+        let mut rig = Rig::new(0, nodes, &quota(10, "hour"));
         send(&mut rig, 10, pause_ms);
         assert_eq!(rig.remaining_counts, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
     }
-}
-
-#[test]
-fn large_draws_begin_with_the_first_period_after_the_protocol_switch() {
-    let mut rig = Rig::new(0, 3, &quota(60, "minute"));
-    rig.crash(0, 500);
-    rig.run(3_000);
-
-    rig.enable_large_draws();
-    send(&mut rig, 10, 500);
-    let row = rig.ledger.row("q", "acme");
-    assert_eq!((rig.waited, row.lost), (10, 0));
-    rig.ledger.through_snapshot();
-
-    rig.run(60_000);
-    send(&mut rig, 10, 500);
-    assert_eq!((rig.waited, rig.admitted()), (10, 20));
-    assert_eq!(rig.ledger.accounts().usage_of(row.id).map(|row| row.lost), Some(0));
 }

@@ -10,7 +10,6 @@ const NODES: usize = 3;
 
 fn rig(seed: u64, quotas: &str) -> Rig {
     let mut rig = Rig::new(seed, NODES, quotas);
-    rig.enable_large_draws();
     rig.minute_ms = MINUTE_MS;
     rig.loss_percent = rig.rng.pick(&[0, 2, 20]);
     rig.late_percent = rig.rng.pick(&[0, 2, 20]);

@@ -79,7 +79,7 @@ struct Model {
 impl Model {
     fn new(bounds: &Bounds) -> Self {
         let mut ledger = Ledger::with_bounds(1, 64);
-        ledger.keep_spent();
+        ledger.enable_draws();
         ledger.set_limits(EffectiveLimits::of(KEY.limit, LIMIT));
         for session in [HOLDER, RIVAL] {
             assert_eq!(ledger.register(&Register { node: RaftId(session.0), nonce: 0 }), session);

@@ -1,7 +1,7 @@
 //! The same commands give the same limits and bills, whether tenants hold copies of their plan or refer to it.
 //!
 //! The reference stays on protocol 10, and sweeps all accounts after each step. The subject switches to
-//! `Feature::PlanReferences` on the way, and then sweeps so little that most accounts miss several changes.
+//! protocol 11 on the way, and then sweeps so little that most accounts miss several changes.
 //!
 //! The steps avoid the cases in which the copies themselves are inexact. They remember only one previous period,
 //! and no earlier default, so pending usage is reported before a second period ends or a default changes.
@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::references::SWEEP_MAX;
 use super::*;
 use crate::tests::fixture::through_snapshot;
 
@@ -144,8 +143,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let mut ledger = Ledger::with_protocol(Feature::PlanReferences.since() - 1, 1, MONTHLY);
-        ledger.register(0);
+        let ledger = registered(PROTOCOL_10, MONTHLY);
         let mut cluster = Self {
             ledger,
             plan_limits: [Some(0), Some(4)],
@@ -271,6 +269,7 @@ impl Cluster {
                 self.ledger.advance(self.minute() + days * DAY);
             }
             Step::SetBack { days } => self.set_back(self.minute() - days * DAY),
+            Step::Snapshot if self.ledger.state.protocol() == PROTOCOL_10 => {}
             Step::Snapshot => self.ledger.state = through_snapshot(&self.ledger.state),
         }
     }
@@ -352,7 +351,7 @@ proptest! {
             reference.sweep_all();
         }
         let mut subject = reference.clone();
-        subject.ledger.switch_to_references();
+        subject.ledger.switch_to(PROTOCOL_11);
 
         for step in after.iter().chain(&[Step::Settle, Step::Snapshot]) {
             reference.apply(step);
