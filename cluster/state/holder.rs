@@ -56,7 +56,6 @@ mod waiters;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::protocol::{Feature, ProtocolVersion};
 use world::BootNs;
 use world::capacity::Usage;
 
@@ -109,14 +108,6 @@ pub struct Holder {
     slots_until: Option<BootNs>,
     /// Increases whenever the slots expire.
     slot_epoch: u64,
-    /// Whether several reports may be pending.
-    may_pipeline: bool,
-    /// Whether reports include the queues.
-    shares_queues: bool,
-    /// The cluster has [`Feature::CreditPrefetch`].
-    prefetches_credit: bool,
-    /// Whether the ledger can book usage from local shares.
-    has_local_shares: bool,
     is_draining: bool,
     needs_poll: bool,
     cells: Cells,
@@ -144,10 +135,6 @@ impl Holder {
             checkpoint: Checkpoint::Absent,
             slots_until: None,
             slot_epoch: 0,
-            may_pipeline: false,
-            shares_queues: false,
-            prefetches_credit: false,
-            has_local_shares: false,
             is_draining: false,
             needs_poll: false,
             cells: Cells::new(bounds.keys_max, Journal::new(nonce, bounds.keys_max)),
@@ -195,13 +182,8 @@ impl Holder {
         }
     }
 
-    /// Sets the cluster's protocol, as far as this node's replica has applied it.
-    pub fn set_protocol(&mut self, protocol: u16) {
-        self.may_pipeline = protocol.supports(Feature::Pipelining);
-        self.shares_queues = protocol.supports(Feature::SharedQueues);
-        self.prefetches_credit = protocol.supports(Feature::CreditPrefetch);
-        self.has_local_shares = protocol.supports(Feature::AccountLocalShares);
-    }
+    /// Has no effect: a holder behaves the same at every protocol at which a node runs.
+    pub fn set_protocol(&mut self, _: u16) {}
 
     /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.
     pub fn restart(&mut self) {
@@ -247,7 +229,6 @@ impl Holder {
             id: self.id?,
             generation: self.generation,
             slot_epoch: self.slot_epoch,
-            prefetches_credit: self.prefetches_credit,
         })
     }
 

@@ -23,7 +23,6 @@ mod sizing;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use config::protocol::{Feature, ProtocolVersion};
 use world::MonoNs;
 
 use self::accounts::AccountQueue;
@@ -117,8 +116,6 @@ pub struct Lender {
     took_change: bool,
     /// The entries in flight, oldest first.
     pending: VecDeque<PendingEntry>,
-    /// Before protocol 5, appends are not pipelined, so a second entry would only delay the next one.
-    may_pipeline: bool,
     demands: Demands,
     pace: EntryPace,
     /// The newest stamp and the time at which it was made, which give the phase of the ticks.
@@ -150,7 +147,6 @@ impl Lender {
             reports: ReportQueue::default(),
             took_change: false,
             pending: VecDeque::new(),
-            may_pipeline: false,
             demands: Demands::default(),
             pace: EntryPace::default(),
             last_stamp: Default::default(),
@@ -189,8 +185,7 @@ impl Lender {
     /// Queues a report of draws. It gets no reply, because its node reads the result from its own replica.
     ///
     /// # Errors
-    /// The session is not that of the member `from`, the report is too large, or the cluster's protocol has
-    /// no draws.
+    /// The session is not that of the member `from`, or the report is too large.
     pub fn submit_draws(
         &mut self,
         state: &State,
@@ -199,9 +194,6 @@ impl Lender {
         (report, pace): (DrawReport, ReportPace),
         now: MonoNs,
     ) -> Result<(), LeaseError> {
-        if !state.protocol().supports(Feature::Draws) {
-            return Err(LeaseError::NotLeader);
-        }
         if state.sessions().get(report.session).is_none_or(|session| session.node != from) {
             return Err(LeaseError::UnknownSession);
         }
@@ -291,9 +283,9 @@ impl Lender {
     fn pipeline_opens_at(&self) -> Option<MonoNs> {
         let Some(newest) = self.pending.back() else { return Some(MonoNs(0)) };
 
-        // Batches are sized, and tenant changes are resolved, by the result of a change.
+        // Batches are sized by the result of a change.
         let is_change = newest.document.is_some() || newest.tenants.is_some();
-        if is_change || !self.may_pipeline {
+        if is_change {
             return None;
         }
 

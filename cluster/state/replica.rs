@@ -81,12 +81,10 @@ impl LedgerReplica {
 
         // A later entry may have renewed a lease or a rate share, so none of them expires here.
         let now = self.time_at(now);
-        let table = ledger.tables.newest();
-        let refill_limit = table.ledger_part(&limit);
         if holds(Rule::ReplicaExpiresNothing) {
-            bucket.refill(Some(&refill_limit), now, &mut Tally::default());
+            bucket.refill(Some(&limit), now, &mut Tally::default());
         } else {
-            bucket.advance(Some(&refill_limit), now, table.rule, &mut Tally::default());
+            bucket.advance(Some(&limit), now, ledger.tables.newest().rule, &mut Tally::default());
         }
         Some(ReplicaBucket { limit, bucket })
     }

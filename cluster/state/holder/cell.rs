@@ -64,8 +64,7 @@ pub(super) struct Cell {
     pub is_slots: bool,
     /// The end of its period, while the cell keeps the holder from settling that period.
     pub unsettled_end: Option<Minute>,
-    /// From protocol 6: its period has ended, so only a lease lets it report the requests that are still
-    /// open.
+    /// Its period has ended, so only a lease lets it report the requests that are still open.
     pub has_ended: bool,
     /// The amount of a request that did not fit, until it is reported.
     pub rejected: u64,
@@ -157,6 +156,11 @@ impl Cell {
     pub fn is_lendable(&self) -> bool {
         let is_awaited = self.is_contended() || self.wanted > 0 || self.constrained_since.is_some();
         !self.has_ended && !is_awaited
+    }
+
+    /// What to report about the queue: the second in which its oldest request arrived.
+    pub fn queued_since(&self) -> Option<u64> {
+        self.queued.values().next().copied()
     }
 
     /// Ends one open ticket, and attributes its cost to its model.

@@ -37,11 +37,10 @@ pub(super) struct Lender {
     pub id: HolderId,
     pub generation: u64,
     pub slot_epoch: u64,
-    pub prefetches_credit: bool,
 }
 
 impl Lender {
-    /// The context of a node that has a quorum and a view lease. The age of the accounts, queues and overdue
+    /// The context of a node that has a quorum and a view lease. The age of the accounts and overdue
     /// reports matter only to charges that do not fit at once.
     fn context(self, now: BootNs, accounts: &Accounts) -> Context<'_> {
         Context {
@@ -53,8 +52,6 @@ impl Lender {
             is_cut_off: false,
             has_no_quorum: false,
             local_terms: None,
-            shares_queues: false,
-            prefetches_credit: self.prefetches_credit,
             is_ready: true,
             is_draining: false,
             is_ledger_silent: false,
@@ -345,7 +342,7 @@ impl FastPath {
     /// As [`Holder::settle`](super::Holder::settle). Returns the ticket if the holder must settle it.
     #[must_use]
     pub fn try_settle(&self, ticket: Ticket, settlement: Option<Settlement<'_>>) -> Option<Ticket> {
-        // How a loss is booked depends on the cluster's protocol.
+        // Only the holder counts a loss, and records which part of it is waived.
         let cost = ticket.cost(settlement);
         if ticket.funding != Funding::Reserved || cost.lost > 0 {
             return Some(ticket);

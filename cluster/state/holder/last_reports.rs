@@ -136,7 +136,7 @@ impl Holder {
 
     fn is_checkpoint_due(&self, now: BootNs) -> bool {
         let fails_open = self.outage.is_some_and(|outage| outage.is_certain() && outage.policy.fails_open);
-        if !fails_open || !self.has_local_shares || self.id.is_none() {
+        if !fails_open || self.id.is_none() {
             return false;
         }
 

@@ -231,9 +231,6 @@ impl Holder {
         let Some(outage) = self.outage else { return self.recovery_terms(now, calendar) };
 
         self.cells.journal.suspend_booking();
-        if !self.has_local_shares {
-            return None;
-        }
 
         let minute = self.estimate_minute(now, wall, calendar, outage.age?)?;
         Some(LocalTerms { outage, minute, seen_at: now })

@@ -66,11 +66,6 @@ impl<'a> Context<'a> {
         self.accounts.with_credit(&position, Label::default).unwrap_or(position)
     }
 
-    /// Whether the report of a waiting request would make nodes return their prefetch of the account's credit.
-    pub(super) fn can_recall_credit(&self, position: &Position<'_>) -> bool {
-        self.prefetches_credit && position.has_recallable_credit
-    }
-
     /// Lets prepaid credit pay for the charge that was assessed last, if the charge's own quota cannot. The
     /// assessment of the credit then replaces the last one in `assessments`.
     pub(super) fn overflow_to_credit(

@@ -115,9 +115,6 @@ impl Context<'_> {
         }
 
         let demand = cell.demand.advanced_to(self.now);
-        if !self.prefetches_credit {
-            return demand.expected().min(balance.limit / PREFETCH_DIVISOR);
-        }
 
         // A draw is sized by the limit alone, so it is too small for an account that consists mostly of grants.
         let has_useful_draw = position.has_draws() && balance.topped_up <= balance.limit;

@@ -100,12 +100,4 @@ impl Context<'_> {
         let is_overdrawn = position.is_overdrawn(available.saturating_add(position.unpledged_credit));
         is_overdrawn || free - claimed < position.required(amount)
     }
-
-    /// What to report about a cell's queue: the second in which its oldest request arrived.
-    pub(super) fn queued_since(&self, cell: &Cell) -> Option<u64> {
-        if !self.shares_queues {
-            return None;
-        }
-        cell.queued.values().next().copied()
-    }
 }

@@ -183,7 +183,7 @@ impl Holder {
 
     /// When the next report is due although others are pending.
     fn pipelined_report_at(&self) -> Option<BootNs> {
-        if !self.may_pipeline || !self.cells.queue().has_immediate() {
+        if !self.cells.queue().has_immediate() {
             return None;
         }
         self.reporter.outbox.pipeline_opens_at()
@@ -442,7 +442,7 @@ impl Context<'_> {
             item.needed_min = rejected;
         }
 
-        cell.reported_queue = self.queued_since(cell);
+        cell.reported_queue = cell.queued_since();
         if let Some(second) = cell.reported_queue {
             // A cell with a queue does not prefetch, so this field carries `ReportItem::queued_since`.
             item.prefetch = ReportItem::QUEUED | second;

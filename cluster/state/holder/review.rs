@@ -38,9 +38,6 @@ pub(super) struct Context<'a> {
     /// No failover can explain that outage.
     pub has_no_quorum: bool,
     pub local_terms: Option<&'a LocalTerms>,
-    pub shares_queues: bool,
-    /// The cluster has `Feature::CreditPrefetch`.
-    pub prefetches_credit: bool,
     /// Whether requests may be admitted.
     pub is_ready: bool,
     pub is_draining: bool,
@@ -64,7 +61,7 @@ impl<'a> Context<'a> {
     /// or its credit constrained.
     pub fn is_obtainable(&self, position: &Position<'_>, available: u64, amount: u64) -> bool {
         let balance = &position.balance;
-        if !balance.is_constrained || self.can_recall_credit(position) {
+        if !balance.is_constrained || position.has_recallable_credit {
             return true;
         }
 
@@ -108,10 +105,6 @@ impl<'a> Context<'a> {
     /// Updates whether the cell's period has ended, and whether the cell still keeps this node from reporting
     /// the period as settled. Until the node does that, no account of the period becomes final.
     fn update_period_end(&self, id: AccountId, position: Option<&Position<'_>>, cells: &mut Cells) {
-        if !self.accounts.has_billing() {
-            return;
-        }
-
         let period = match position {
             Some(position) => position.period,
             None => self.accounts.bounds(id),
@@ -145,7 +138,7 @@ impl<'a> Context<'a> {
         let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
         if !is_constrained {
             cell.constrained_since = None;
-        } else if position.is_some_and(|position| self.can_recall_credit(position)) {
+        } else if position.is_some_and(|position| position.has_recallable_credit) {
             // The nodes have not been asked for their leases of the credit yet.
             cell.constrained_since = Some(self.now);
         } else {
@@ -187,8 +180,7 @@ impl<'a> Context<'a> {
     /// Whether a report would help a blocked request, or correct the ledger's record of what this node waits
     /// for.
     fn waiters_need_report(&self, id: AccountId, position: Option<&Position<'_>>, cell: &Cell) -> bool {
-        if cell.reported_queue.is_some() && position.is_some_and(|position| self.can_recall_credit(position))
-        {
+        if cell.reported_queue.is_some() && position.is_some_and(|position| position.has_recallable_credit) {
             return true;
         }
 
@@ -202,8 +194,7 @@ impl<'a> Context<'a> {
             waits_for_slots = cell.is_slots;
         }
 
-        self.ledger_shows_slot_wait(id, cell) != waits_for_slots
-            || cell.reported_queue != self.queued_since(cell)
+        self.ledger_shows_slot_wait(id, cell) != waits_for_slots || cell.reported_queue != cell.queued_since()
     }
 
     /// Whether the ledger lists this node as waiting for a slot of the account.
@@ -267,8 +258,6 @@ impl Holder {
             is_cut_off: self.outage.is_some(),
             has_no_quorum: self.outage.is_some_and(|outage| outage.is_certain()),
             local_terms: self.local_terms.as_ref(),
-            shares_queues: self.shares_queues,
-            prefetches_credit: self.prefetches_credit,
             is_ready: self.ready_id(now).is_some(),
             is_draining: self.is_draining,
             is_ledger_silent: self.reporter.outbox.is_overdue(now),

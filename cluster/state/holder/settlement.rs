@@ -12,10 +12,7 @@ impl Holder {
     /// - `settlement`: `None` if the request was not admitted after all.
     pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
         let was_admitted = settlement.is_some();
-        let mut cost = ticket.cost(settlement);
-        if !self.accounts.has_waivers() {
-            cost.waived = 0;
-        }
+        let cost = ticket.cost(settlement);
         self.count_settlement(&ticket, cost, was_admitted);
 
         if ticket.is_local() {
@@ -82,7 +79,7 @@ impl Holder {
             }
         } else {
             settle_budget(cell, ticket.amount, cost);
-            if cost.lost > 0 && self.accounts.has_waivers() {
+            if cost.lost > 0 {
                 cell.unreported.settled_losses.add(cost.lost, cost.waived);
             }
             cell.constrained_since.is_some()

@@ -120,12 +120,6 @@ impl<'a> Sizing<'a> {
         let stamp = self.stamp;
         let shadow = self.shadow(item.key)?;
 
-        // Without a lease ID, `spent` carries the tokens that a node of protocols 2 to 8 returns from its
-        // allowance.
-        let returns_allowance = item.lid.is_none() && item.spent > 0;
-        if returns_allowance {
-            shadow.add(item.spent);
-        }
         let lease_before = shadow.lease(session).cloned();
         let central_before = shadow.central();
         let keep = shadow.report(session, item.lid, item.held, item.spent);
@@ -146,7 +140,7 @@ impl<'a> Sizing<'a> {
             Some(_) => true,
             // A lease that only the gateway knows is closed through the log, because another leader might
             // still count it.
-            None => item.held > 0 || item.lid.is_some() || returns_allowance,
+            None => item.held > 0 || item.lid.is_some(),
         };
         Some(Reported { keep, must_log, regranted })
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::protocol::{Feature, ProtocolVersion};
 use world::MonoNs;
 
 use super::accounts::PendingAccounts;
@@ -17,7 +16,7 @@ use crate::command::{Batch, ConfigChange, Register, Stamped};
 use crate::draws::DrawsChange;
 use crate::ids::{ClusterTime, Key, RaftId};
 use crate::lease::{LeaseError, LeaseRequest};
-use crate::tenants::TenantWrite;
+use crate::tenants::{TenantWrite, TenantsChange};
 use crate::times::{FAILOVER_MAX, ns};
 
 /// The requests that are taken from the queues for one entry. They are not validated yet.
@@ -60,7 +59,6 @@ impl Lender {
         if !clock.may_stamp(self.term) {
             return LenderOutput::default();
         }
-        self.may_pipeline = state.protocol().supports(Feature::Pipelining);
 
         let has_priority = self.has_priority();
         let requests = self.take_requests();
@@ -76,7 +74,7 @@ impl Lender {
             draft.add_config_change(ticket, change);
         }
         if let Some((ticket, write)) = requests.tenants {
-            draft.add_tenant_change(state, ticket, write);
+            draft.add_tenant_change(ticket, write);
         }
         draft.entry.accounts = requests.accounts;
         draft.pending.accounts = requests.account_tickets;
@@ -182,11 +180,6 @@ fn validate_batch(state: &State, batch: &QueuedBatch, now: MonoNs) -> Result<(),
         return Err(LeaseError::NotLeader);
     }
 
-    // Some member could not read an entry with rate shares.
-    if request.shares.is_some() && !state.protocol().supports(Feature::RateShares) {
-        return Err(LeaseError::NotLeader);
-    }
-
     // The gateway has timed out, so a grant would go unused.
     if now.since(batch.since) > ns(FAILOVER_MAX) {
         return Err(LeaseError::Overloaded);
@@ -252,17 +245,13 @@ impl Draft {
         self.pending.document = Some(ticket);
     }
 
-    /// Resolves a write against the current tenants and configuration, and adds the resulting change or
-    /// rejects the write.
-    fn add_tenant_change(&mut self, state: &State, ticket: Ticket, write: TenantWrite) {
-        let configuration = state.configuration().cloned().unwrap_or_default();
-        match write.resolve(state.tenants(), &configuration, state.protocol()) {
-            Ok(change) => {
-                self.entry.tenants = Some(change);
-                self.pending.tenants = Some(ticket);
-            }
-            Err(error) => self.replies.push((ticket, Reply::Tenants(Err(error.into())))),
-        }
+    fn add_tenant_change(&mut self, ticket: Ticket, write: TenantWrite) {
+        let change = match write {
+            TenantWrite::Change(change) => change,
+            TenantWrite::Update(update) => TenantsChange::Merge(vec![update]),
+        };
+        self.entry.tenants = Some(change);
+        self.pending.tenants = Some(ticket);
     }
 
     /// Decides on the grants of all batches, and adds the batches that change the ledger.
