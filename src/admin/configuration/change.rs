@@ -18,6 +18,7 @@ use control::monitor::Monitor;
 use control::revisions::losses::{Losses, keep_history};
 use control::revisions::{self, MESSAGE_CHARS_MAX, renames};
 use openapi::contract::store::ContractSet;
+use state::UPGRADE_ALL;
 use state::accounts::Accounts;
 use state::command::ConfigChangeError;
 use state::ids::Revision;
@@ -64,6 +65,11 @@ enum Conflict {
         "The change was not applied, because concurrent changes overtook it {ATTEMPTS_MAX} times. Try again."
     )]
     Overtaken,
+    #[error(
+        "The configuration uses {}, which nodes of an older version would ignore: {UPGRADE_ALL}",
+        .0.join(", ")
+    )]
+    UnsupportedKeys(Vec<&'static str>),
     #[error(transparent)]
     PlanInUse(#[from] tenants::PlanInUse),
     #[error(
@@ -406,12 +412,19 @@ impl Checked {
     }
 }
 
-/// Checks `document` against the cluster's tenant records and, for a canary, the baseline revision.
+/// Checks `document` against the cluster's protocol version, its tenant records and, for a canary, the
+/// baseline revision.
 fn check_cluster_state(
     view: &View,
     document: &GatewayConfiguration,
     is_canary: bool,
 ) -> Result<(), Conflict> {
+    if view.protocol < state::PROTOCOL_MAX {
+        let unsupported = document.keys_newer_than(view.protocol);
+        if !unsupported.is_empty() {
+            return Err(Conflict::UnsupportedKeys(unsupported));
+        }
+    }
     tenants::check_plans(view, document)?;
     if is_canary
         && let Ok(baseline) =

@@ -17,7 +17,7 @@ use telemetry::top_tenants::Window;
 
 use super::alert_rules::{self, ClusterSnapshot};
 use super::fan_out::{FanOutError, MonitorQuery};
-use super::node_report::{AlertReport, OverviewReport, select_tenants, top_tenants};
+use super::node_report::{OverviewReport, select_tenants, top_tenants};
 use super::timeline::revision_summaries;
 use super::{Monitor, calendar, quota_usage, requests, slo, unsafe_settings};
 use crate::certificate_report::CertificateReport;

@@ -7,9 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::support::signer::Signer;
-use crate::support::{
-    Behavior, Cluster, GATEWAY, Response, Upstream, ok, request, until_decided, wait_until,
-};
+use crate::support::{Behavior, Cluster, Response, Upstream, ok, request, until_decided, wait_until};
 
 /// Serves two issuers, `/main` and `/guests`, with one key.
 struct Provider {

@@ -42,7 +42,7 @@ fn credentials(backup: &State, later: &State) -> Vec<String> {
     let after = later.keyring();
     let mut lines = Vec::new();
 
-    for key in before.keys().filter(|key| key.operator().is_none()) {
+    for key in before.keys() {
         let change = match after.key(&key.name) {
             None => "deleted",
             Some(now) if now.is_revoked() && !key.is_revoked() && now.created == key.created => "revoked",
@@ -100,7 +100,7 @@ fn revocation(target: &RevocationTarget) -> String {
 /// The warning for the operator. Without `changes`, it names the credentials that may have been deleted.
 pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
     let keyring = backup.keyring();
-    let api_keys = keyring.keys().filter(|key| key.operator().is_none());
+    let api_keys = keyring.keys();
 
     let details = match changes {
         Some([]) => {
