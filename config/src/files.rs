@@ -8,6 +8,5 @@ pub(crate) mod lint;
 mod misplaced_keys;
 pub mod node;
 mod since_protocol;
-pub(crate) mod spelling;
 pub mod suppression;
 pub(crate) mod variables;

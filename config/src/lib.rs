@@ -38,7 +38,7 @@ use sections::{configuration, limit, matching};
 
 mod files;
 pub use files::{alias, foreign_syntax, gateway, node, suppression};
-use files::{check, lint, spelling, variables};
+use files::{check, lint, variables};
 
 mod output;
 pub use output::{diff, edit, export, generated, redaction, reference, schema};

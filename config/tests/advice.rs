@@ -194,7 +194,7 @@ fn a_misplaced_key_gets_its_section() {
         (of_route("route_defaults: {}"), "belongs at the top level"),
         (of_route("header_bytes_max: 1MiB"), "belongs in `limits` of the node file"),
         (of_node("upstreams: {}"), "of the gateway configuration"),
-        (of_node("head_timeout: 1s"), "belongs in `limits`"),
+        (of_node("header_timeout: 1s"), "belongs in `limits`"),
     ] {
         assert!(report.contains(help), "{report}");
     }
@@ -222,4 +222,22 @@ fn a_condition_on_claims_that_never_matches_shows_the_rule_that_was_meant() {
 
     let header = ["access: {api_keys: true, identity_headers: {x-a: @}}", "{claim: plan}", "?plan", "tenant"];
     assert_advice("warning", of_route, &[header]);
+}
+
+#[test]
+fn a_protocol_max_below_the_oldest_protocol_names_both_ways_to_upgrade() {
+    let with = |protocol_max: &str| {
+        let cluster = format!("{{listen: '127.0.0.1:1', plaintext: true, protocol_max: {protocol_max}}}");
+        let text = format!("name: n\ndata: d\ncluster: {cluster}\nhttp: {{listen: '127.0.0.1:2'}}");
+        report(node::parse(&text, Path::new("/")))
+    };
+
+    for old in ["1", "10", "'4'"] {
+        let report = with(old);
+        for part in ["error: cluster.protocol_max", "11 or higher", "stop all nodes", "upgrade to 0.6.0"] {
+            assert!(report.contains(part), "{report}");
+        }
+    }
+    assert_eq!([with("11"), with("12")], ["", ""]);
+    assert!(with("1001").contains("error: cluster.protocol_max"));
 }

@@ -42,7 +42,7 @@ routes:
     upstream: a
     access: public
     upgrades: [websocket]
-    mirror: {upstream: b, share: 1%}
+    mirror: {upstream: b, percentage: 1%}
     flags: [one]
 "#;
 

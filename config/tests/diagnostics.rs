@@ -140,7 +140,7 @@ fn one_error_yields_one_diagnostic() {
 
 #[test]
 fn a_match_on_the_routes_own_identity_header_is_a_warning() {
-    let text = configuration("", "access: {issuers: [dev], tell_upstream: {x-user: client}}")
+    let text = configuration("", "access: {issuers: [dev], identity_headers: {x-user: client}}")
         .replace("path: /r", "path: /r, headers: {x-user: admin, x-version: v2}");
     let warnings = gateway::parse(&text).unwrap().warnings;
     let paths: Vec<&str> = warnings.iter().map(|warning| warning.path.as_str()).collect();
@@ -786,7 +786,7 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, \
-         partition: {by: {header: x}, upstreams: {a: blue}, otherwise: refuse}",
+         partition: {by: {header: x}, upstreams: {a: blue}, default: refuse}",
         "routes[0].partition.default: found \"refuse\", expected the name of an upstream",
     ),
     (
@@ -799,16 +799,16 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].match.claims.plan: found a list, expected at least one value",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: gren, share: 1%}",
+        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: gren, percentage: 1%}",
         "routes[0].mirror.upstream: found \"gren\", expected the name of an upstream",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: blue, share: 1%}",
+        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: blue, percentage: 1%}",
         "routes[0].mirror.upstream: found \"blue\", which already serves the route, \
          expected another upstream",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: green, share: 101%}",
+        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: green, percentage: 101%}",
         "routes[0].mirror.percentage: found \"101%\", expected a percentage such as 10%",
     ),
     (
@@ -817,11 +817,11 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, \
-         mirror: {upstream: green, share: 1%, body_bytes_max: 2MiB}",
+         mirror: {upstream: green, percentage: 1%, body_bytes_max: 2MiB}",
         "routes[0].mirror.body_bytes_max: found \"2MiB\", expected a size from 0B to 1MiB",
     ),
     (
-        "match: {path: /r}, access: public, respond: {status: 200}, mirror: {upstream: green, share: 1%}",
+        "match: {path: /r}, access: public, respond: {status: 200}, mirror: {upstream: green, percentage: 1%}",
         "routes[0].mirror: found `mirror` together with `respond`",
     ),
     (
@@ -847,16 +847,16 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].lifecycle.successor: found \"https://a>; b\", expected a URL",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, objectives: {availability: 100%}",
+        "match: {path: /r}, access: public, upstream: blue, slo: {availability: 100%}",
         "routes[0].slo.availability: found \"100%\", expected a percentage from 50% to less than 100%",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, objectives: {latency: {share: 99%}}",
+        "match: {path: /r}, access: public, upstream: blue, slo: {latency: {target: 99%}}",
         "routes[0].slo.latency.threshold: found nothing",
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, \
-         objectives: {latency: {within: 300ms, share: 1%}}",
+         slo: {latency: {threshold: 300ms, target: 1%}}",
         "routes[0].slo.latency.target: found \"1%\", expected a percentage from 50% to less than 100%",
     ),
     (
@@ -963,9 +963,9 @@ fn routing_claims_are_bounded_in_number() {
 fn flag_errors_are_reported_with_positions() {
     let text = "upstreams: {u: {endpoints: \"http://a\"}}
 flags:
-  1st: {share: 1%}
-  new_checkout: {share: 1%, tenents: [a]}
-  dark: {share: 0%, header: X/Beta, tenants: [\"ab \"]}
+  1st: {percentage: 1%}
+  new_checkout: {percentage: 1%, tenents: [a]}
+  dark: {percentage: 0%, header: X/Beta, tenants: [\"ab \"]}
   other: {}
 routes:
   - {name: r, match: {path: /}, upstream: u, access: public, flags: [new-checkout, dark]}

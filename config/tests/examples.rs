@@ -135,9 +135,7 @@ enum About {
 }
 
 fn is_about(text: &str) -> About {
-    let is_key = |keys: Vec<KeyReference>, path: &str| {
-        keys.iter().any(|known| known.path == path || known.alias_paths().any(|alias| alias == path))
-    };
+    let is_key = |keys: Vec<KeyReference>, path: &str| keys.iter().any(|known| known.path == path);
     let line = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
     let key = line.split(':').next().unwrap_or_default();
     match key {

@@ -43,14 +43,6 @@ fn default_rules_and_values_are_combined_with_those_of_a_route() {
 }
 
 #[test]
-fn the_keys_need_protocol_10() {
-    let charge = "quotas: [{quota: rate, cost: {value: v, max: 5}, when: \"!x\"}]";
-    let parsed = parse(&source("require: {a: x}, values: {v: y}", charge));
-    assert_eq!(parsed.keys_newer_than(9), ["cost.value", "key with a value", "require", "values", "when"]);
-    assert_eq!(parsed.keys_newer_than(10), [""; 0]);
-}
-
-#[test]
 fn an_error_says_what_to_write() {
     let many = Vec::from_iter((0..15).map(|number| format!("r{number}: x"))).join(", ");
     for (keys, expected) in [

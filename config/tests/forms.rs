@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use quorumgate_config::alias::spell_for_protocol;
 use quorumgate_config::diagnostic::render;
 use quorumgate_config::diff::differences;
 use quorumgate_config::gateway::{self, GatewayConfiguration};
@@ -38,9 +37,7 @@ fn with_overlays(base: &str, overlays: &[&str]) -> String {
 }
 
 #[test]
-fn other_spellings_mean_the_same_and_are_not_stored_for_older_nodes() {
-    assert_eq!(spell_for_protocol(BASE, 3).as_deref(), Some(BASE));
-
+fn other_spellings_mean_the_same() {
     for (from, to) in [
         ("90s", "1m30s"),
         ("http2", "HTTP2"),
@@ -68,13 +65,11 @@ fn other_spellings_mean_the_same_and_are_not_stored_for_older_nodes() {
         let text = BASE.replace(from, to);
 
         assert_eq!(parse(&text), parse(BASE), "{to}");
-        assert_eq!(spell_for_protocol(&text, 3), None, "{to}");
-        assert!(spell_for_protocol(&text, 4).is_some(), "{to}");
     }
 }
 
 #[test]
-fn only_the_old_spelling_of_a_value_is_stored_for_older_nodes() {
+fn other_spellings_of_nested_values_are_valid() {
     let text = r#"upstreams: {shop: {endpoints: [{url: "http://a:1"}], eject_share: 10%}}
 issuers: {main: {issuer: "https://id.example", audiences: [api]}}
 routes:
@@ -84,7 +79,6 @@ routes:
     access: {issuers: [main], credential_from: [{websocket_protocol: bearer}]}
     cors: {origins: ["https://shop.example"]}
 "#;
-    assert_eq!(spell_for_protocol(text, 3).as_deref(), Some(text));
     for (from, to) in [
         ("http://a:1", "a:1"),
         ("10%", "10 %"),
@@ -93,9 +87,7 @@ routes:
         ("bearer", "Bearer"),
         ("https://shop", "HTTPS://shop"),
     ] {
-        let text = text.replace(from, to);
-        parse(&text);
-        assert_eq!(spell_for_protocol(&text, 3), None, "{to}");
+        parse(&text.replace(from, to));
     }
 }
 

@@ -76,12 +76,6 @@ fn a_pattern_in_the_claims_of_a_blocking_route_is_unsafe() {
 }
 
 #[test]
-fn the_ext_authz_form_needs_protocol_11() {
-    let configuration = gateway::parse(&SERVICES.replace("/verify", "'{path}'")).unwrap().value;
-    assert_eq!([10, 11].map(|protocol| configuration.keys_newer_than(protocol).len()), [1, 0]);
-}
-
-#[test]
 fn a_route_with_a_service_accepts_ambiguous_paths_only_if_it_lists_them() {
     for (settings, count) in [
         ("profile: transparent", 1),
@@ -149,13 +143,9 @@ routes:
 ";
 
 #[test]
-fn the_keys_of_auth_services_need_protocol_10_and_survive_export() {
+fn the_keys_of_auth_services_survive_export() {
     let parsed = gateway::parse(SERVICES).unwrap();
     assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
-    assert_eq!(
-        parsed.value.keys_newer_than(9),
-        ["body_bytes_max", "context", "optional", "protocol", "service"]
-    );
 
     let exported = gateway::parse(&quorumgate_config::export::to_yaml(&parsed.value)).unwrap().value;
     assert!(exported == parsed.value);

@@ -20,9 +20,3 @@ fn all_upstreams_of_the_route_need_http2() {
         assert!(errors.iter().any(|error| error.path == "routes[0].grpc_web"), "{keys}: {errors:?}");
     }
 }
-
-#[test]
-fn older_nodes_are_not_sent_the_key() {
-    let configuration = parse(&configuration("upstream: two")).expect("it is valid").value;
-    assert_eq!(configuration.keys_newer_than(9).len(), 1);
-}

@@ -20,7 +20,7 @@ fn source(keys: &str) -> String {
 }
 
 #[test]
-fn each_setting_needs_protocol_11_and_survives_replication_export_and_redaction() {
+fn each_setting_survives_replication_export_and_redaction() {
     for keys in [
         format!("headers: {{request: {{set: {TOKEN}}}}}"),
         format!("forward_auth: {{upstream: a, path: /, headers: {TOKEN}}}"),
@@ -36,8 +36,6 @@ fn each_setting_needs_protocol_11_and_survives_replication_export_and_redaction(
         "quotas: [{by: {value: v}, quotas: {a: q, b: p, c: q}, default: p, cost: 2, when: 'true'}, r]".into(),
     ] {
         let mut configuration = parse(&source(&keys)).expect(&keys).value;
-        assert_eq!(configuration.keys_newer_than(11), [""; 0], "{keys}");
-        assert_ne!(configuration.keys_newer_than(10), [""; 0], "{keys}");
 
         for _ in ["as written", "redacted"] {
             let stored = GatewayConfiguration::from_canonical_json(&configuration.to_canonical_json());
@@ -46,29 +44,6 @@ fn each_setting_needs_protocol_11_and_survives_replication_export_and_redaction(
             assert_eq!(parse(&yaml).expect(&yaml).value, configuration, "{yaml}");
             redact_secrets(&mut configuration);
         }
-    }
-}
-
-#[test]
-fn a_member_of_the_body_with_the_name_of_a_new_variable_needs_no_new_protocol() {
-    let keys = "require: {ok: request.json.response.status == request.json.request.id}";
-    assert_eq!(parse(&source(keys)).expect("valid").value.keys_newer_than(10), [""; 0]);
-}
-
-#[test]
-fn only_the_code_of_an_expression_needs_a_new_protocol() {
-    for (expression, expected) in [
-        ("!request.path.contains('a.join(')", None),
-        (r#"request.path != "\" response.status" // or request.id"#, None),
-        ("request.path != '''it's .join('''", None),
-        ("request.json.all(response, response.status == 1)", None),
-        ("request.json.all(request, request.ok) && request.id != ''", Some("request.id")),
-        (r"request.path != r'\' && request.id != ''", Some("request.id")),
-        ("['http://a'].join('') == request.path", Some("join")),
-    ] {
-        let keys = format!("require: {{ok: {}}}", serde_json::json!(expression));
-        let newer = parse(&source(&keys)).expect(expression).value.keys_newer_than(10);
-        assert_eq!(newer, Vec::from_iter(expected), "{expression}");
     }
 }
 

@@ -123,13 +123,12 @@ fn messages_about_paths_are_capped() {
 }
 
 #[test]
-fn ten_thousand_routes_and_upstreams_are_valid_from_protocol_8() {
+fn ten_thousand_routes_and_upstreams_are_valid() {
     let upstreams = lines(10_000, |number| format!("  u{number}: {{endpoints: \"http://a\"}}"));
     let routes = lines(10_000, |number| {
         format!("- {{name: r{number}, match: {{path: /{number}}}, upstream: u{number}, access: public}}")
     });
     let configuration =
         gateway::parse(&format!("upstreams:\n{upstreams}routes:\n{routes}")).expect("valid").value;
-    assert_eq!(configuration.keys_newer_than(7), ["more than 1,000 upstreams"]);
-    assert_eq!(configuration.keys_newer_than(8), [""; 0]);
+    assert_eq!((configuration.routes.len(), configuration.upstreams.len()), (10_000, 10_000));
 }

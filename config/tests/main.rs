@@ -2,7 +2,6 @@
 //! once.
 
 mod advice;
-mod aliases;
 mod cache;
 mod canonical;
 mod diagnostics;

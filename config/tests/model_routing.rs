@@ -58,7 +58,7 @@ fn an_exact_name_wins_and_then_the_longest_pattern() {
 }
 
 #[test]
-fn one_api_is_stored_as_a_string_and_several_need_protocol_7() {
+fn one_api_is_stored_as_a_string_and_several_as_a_list() {
     let one = parse(&VALID.replace(", openai-responses", ""));
     for (configuration, stored) in
         [(one, r#""api":"openai-chat""#), (parse(VALID), r#""api":["openai-chat","#)]
@@ -70,9 +70,6 @@ fn one_api_is_stored_as_a_string_and_several_need_protocol_7() {
             configuration
         );
     }
-    let keys =
-        ["fallbacks", "meter.api with several APIs", "model name with *", "provider_model", "upstream"];
-    assert_eq!(parse(VALID).keys_newer_than(6), keys);
 }
 
 #[test]

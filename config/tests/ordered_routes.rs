@@ -43,26 +43,21 @@ fn some_keys_depend_on_the_kind_of_listener() {
 }
 
 #[test]
-fn wider_values_need_protocol_8_and_survive_storage_and_export() {
+fn wider_values_survive_storage_and_export() {
     let split = |count: usize, last: &str| {
         let others = Vec::from_iter((1..count).map(|it| format!("{{upstream: u{it}, weight: 1000}}")));
         format!("match: {{path: /}}, split: {{by: request, branches: [{}, {{{last}}}]}}", others.join(", "))
     };
 
-    for (route, newer_keys) in [
-        (split(8, "upstream: u0, weight: 1"), 0),
-        (split(16, "upstream: u0, weight: 1"), 1),
-        (split(2, "upstream: u0, weight: 1000000"), 1),
-        (split(2, "status: 500, weight: 1"), 1),
-        ("match: {path: /}, upstream: u0, total_timeout: 1s".to_owned(), 1),
-        (format!("match: {{path: /, headers: {{a: {}}}}}, upstream: u0", "x".repeat(4_096)), 1),
+    for route in [
+        split(8, "upstream: u0, weight: 1"),
+        split(16, "upstream: u0, weight: 1"),
+        split(2, "upstream: u0, weight: 1000000"),
+        split(2, "status: 500, weight: 1"),
+        "match: {path: /}, upstream: u0, total_timeout: 1s".to_owned(),
+        format!("match: {{path: /, headers: {{a: {}}}}}, upstream: u0", "x".repeat(4_096)),
     ] {
         let value = parse(&text(&[&route])).expect(&route).value;
-        assert_eq!(
-            (value.keys_newer_than(7).len(), value.keys_newer_than(8).len()),
-            (newer_keys, 0),
-            "{route}"
-        );
         assert_eq!(
             GatewayConfiguration::from_canonical_json(&value.to_canonical_json()).expect(&route),
             value

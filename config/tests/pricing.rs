@@ -37,14 +37,6 @@ fn the_configuration_survives_canonical_json_and_export() {
 }
 
 #[test]
-fn these_settings_need_protocol_6() {
-    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, \
-        overflow_after, period: year, renamed_from, soft limits, unlimited for a rate limit";
-    assert_eq!(valid().keys_newer_than(5).join(", "), expected);
-    assert_eq!(valid().keys_newer_than(6), ["overflow_after"]);
-}
-
-#[test]
 fn invalid_combinations_are_errors() {
     for (from, to, expected) in [
         ("limit: 10/s", "limit: {included: 1, up_to: 2}", "together with a `period`"),

@@ -91,13 +91,6 @@ fn a_route_to_a_language_model_stays_strict() {
 }
 
 #[test]
-fn older_nodes_are_not_sent_the_new_values() {
-    for keys in [TRANSPARENT, "request_buffering: true", "accept: encoded-dots", "ignore_defaults: profile"] {
-        assert_eq!(valid("", keys, "").keys_newer_than(8).len(), 1, "{keys}");
-    }
-}
-
-#[test]
 fn path_variants_are_accepted_independently_of_the_profile() {
     for what in [Accept::OtherCase, Accept::TrailingSlash] {
         let keys = format!("accept: {}", what.as_str());
@@ -108,6 +101,5 @@ fn path_variants_are_accepted_independently_of_the_profile() {
             assert_eq!(effective(route(defaults, &keys)), (true, false), "{defaults}");
         }
         assert_eq!(effective(route("", &keys)), (true, false));
-        assert_eq!(valid("", &keys, "").keys_newer_than(9).len(), 1);
     }
 }

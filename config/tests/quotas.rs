@@ -65,27 +65,17 @@ fn an_omitted_cost_is_one_request_or_else_metered() {
 }
 
 #[test]
-fn everything_new_needs_protocol_4() {
-    let expected = "billing_anchor, cost.reserve, credential, keep_periods, limits that are amounts, meter, \
-        mode, models, notify_at, on_crash, on_disconnect, period, refund_on, time_zone, unit, usage";
-    assert_eq!(valid().keys_newer_than(3).join(", "), expected);
-    assert_eq!(valid().keys_newer_than(4), [""; 0]);
-}
-
-#[test]
-fn queues_and_keys_by_model_need_protocol_7() {
+fn queues_and_keys_by_model_are_valid() {
     let text = VALID
         .replace("key: tenant, unit: tokens", "key: model, unit: tokens, exclude_cached: true")
         .replace("period: day", "period: day, wait: 1m");
-    let keys = gateway::parse(&text).expect("it is valid").value.keys_newer_than(6);
-    assert_eq!(keys, ["exclude_cached", "key: model", "wait above 10s"]);
+    assert!(gateway::parse(&text).is_ok());
 }
 
 #[test]
-fn a_fixed_window_needs_protocol_9() {
+fn a_fixed_window_is_stored() {
     let text = VALID.replace("key: tenant, limit: 10000", "key: address, limit: 10000");
     let parsed = gateway::parse(&text).expect("it is valid").value;
-    assert_eq!(parsed.keys_newer_than(8), ["period with an address or a header in the key"]);
     assert_eq!(GatewayConfiguration::from_canonical_json(&parsed.to_canonical_json()).unwrap(), parsed);
 }
 

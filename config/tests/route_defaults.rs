@@ -141,7 +141,7 @@ fn default_request_headers_that_reach_a_provider_are_unsafe() {
     for (keys, expected) in [
         ("upstream: a", None),
         ("upstream: a, meter: {api: openai-chat}", Some("x-a, x-b.")),
-        ("upstream: a, mirror: {upstream: paid, share: 1%}", Some("x-a, x-b.")),
+        ("upstream: a, mirror: {upstream: paid, percentage: 1%}", Some("x-a, x-b.")),
         ("upstream: paid, headers: {request: {remove: x-a}}", Some("x-b.")),
         ("upstream: paid, headers: {request: {add: {x-a: a, x-b: b}}}", Some("x-a.")),
         ("upstream: paid, headers: {request: {set: {x-a: a}, remove: x-b}}", None),
@@ -170,27 +170,6 @@ fn copies_of_long_headers_are_bounded() {
     let text =
         format!("route_defaults: {{headers: {{response: {{always: {{a: {long}}}}}}}}}\nroutes:\n{routes}");
     assert!(parse(&text).expect_err("too large")[0].found.contains("in the first 1046 routes"));
-}
-
-#[test]
-fn older_nodes_are_not_sent_what_they_would_misread() {
-    let rewrite =
-        |matched: &str, new: &str| format!("match: {{path: {{{matched}}}}}, rewrite: {{template: '{new}'}}");
-    let newer = |defaults: &str, keys: &str| valid(defaults, keys).keys_newer_than(6).len();
-    for keys in [
-        "headers: {response: {always: {a: b}}}",
-        "headers: {request: {add: {a: {template: '{host}'}}}}",
-        &format!("headers: {{response: {{set: {{a: {}}}}}}}", "x".repeat(1025)),
-        "keep_request_id: true",
-        "rewrite_cookies: {path: {/: /a}, domain: {a: ''}}",
-        &rewrite("regex: '/(?<a>.+)'", "/b/{a}"),
-        &rewrite("template: '/{a}'", "/{a}.php"),
-        &rewrite("template: '/{a}'", "/{a}/b?c"),
-    ] {
-        assert_eq!(newer("", keys), 1, "{keys}");
-    }
-    assert_eq!(newer("timeout: 1m", ""), 1);
-    assert_eq!(newer("", &rewrite("template: '/{a}'", "/b/{a}")), 0);
 }
 
 #[test]

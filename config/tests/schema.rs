@@ -131,22 +131,6 @@ fn the_reference_tables_match_the_declarations() {
 }
 
 #[test]
-fn every_alias_is_documented() {
-    let page = fs::read_to_string(root().join("../docs/reference/aliases.md")).unwrap();
-    let mut checked = 0;
-    for (file, _, keys) in pages() {
-        for key in keys {
-            for old in key.alias_paths() {
-                let row = format!("| {file} key | `{}` | `{old}` |", key.path);
-                assert!(page.contains(&row), "docs/reference/aliases.md lacks {row}");
-                checked += 1;
-            }
-        }
-    }
-    assert!(checked > 0, "no key has an alias");
-}
-
-#[test]
 fn links_within_a_page_have_a_heading() {
     let anchor = |heading: &str| -> String {
         let kept = heading.trim().to_lowercase().replace(' ', "-");

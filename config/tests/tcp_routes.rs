@@ -53,7 +53,7 @@ fn passthrough(hosts: &str) -> String {
 }
 
 #[test]
-fn tcp_routes_are_stored_and_exported_and_need_protocol_11() {
+fn tcp_routes_are_stored_and_exported() {
     let db = "match: {listeners: postgres}, upstream: db, quotas: [open, dials], ip_restriction: {allow: 10.0.0.0/8}";
     let split = "match: {listeners: [https, mutual], hosts: [ID.example, '*.id.example']}, split: {by: address, \
         branches: [{upstream: db, weight: 1}, {upstream: keycloak, weight: 2}, {status: 500, weight: 1}]}";
@@ -65,11 +65,6 @@ fn tcp_routes_are_stored_and_exported_and_need_protocol_11() {
         Ok(&configuration)
     );
     assert_eq!(parse(&to_yaml(&configuration)).expect("valid").value, configuration);
-    assert_eq!(
-        configuration.keys_newer_than(10),
-        ["protocol", "protocol: tcp", "proxy_protocol", "tcp_routes"]
-    );
-    assert_eq!(configuration.keys_newer_than(11), [""; 0]);
 }
 
 #[test]

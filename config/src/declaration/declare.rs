@@ -27,7 +27,6 @@
 /// - `checked by f`: `f(&mut partial, &fields, diagnostics)` validates constraints between keys.
 /// - `field as "key"`: the YAML key, if it differs from the field name. The canonical JSON uses the field
 ///   name.
-/// - `alias "old"`: an old name of the key, which is still accepted; see [`crate::alias`].
 macro_rules! section {
     ($(#[$about:meta])+ stored $visibility:vis struct $name:ident $($rest:tt)+) => {
         section! {
@@ -61,7 +60,7 @@ macro_rules! section {
             $(
                 $(#[doc = $doc:literal])+
                 $(#[serde($($serde:tt)+)])?
-                $field:ident $(as $key:literal)? $(alias $alias:literal)*: $type:ty = $source:expr,
+                $field:ident $(as $key:literal)?: $type:ty = $source:expr,
             )+
         }
     ) => {
@@ -96,9 +95,7 @@ macro_rules! section {
                     let mut keys = Vec::new();
                     $(
                         let source = source_of::<$type, _>($source);
-                        let declared = source.keys(section!(@key $field $($key)?), concat!($($doc),+));
-                        let aliases: &[&str] = &[$($alias),*];
-                        keys.extend(declared.into_iter().map(|key| $crate::shape::Key { aliases, ..key }));
+                        keys.extend(source.keys(section!(@key $field $($key)?), concat!($($doc),+)));
                     )+
                     keys
                 }
@@ -228,7 +225,6 @@ macro_rules! choice {
     (@key $presence:ident $about:expr, $key:literal, $kind:expr) => {
         Some($crate::shape::Key {
             name: $key,
-            aliases: &[],
             about: $about,
             presence: $presence,
             shape: $crate::kind::Kind::shape(&$kind),

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use crate::diagnostic::limits::{is_full, push_bounded};
 use crate::diagnostic::{Diagnostic, Position, Severity};
-use crate::protocol::Feature;
 use crate::reader::nearest;
 use crate::yaml::{Found, Node, find, quote};
 
@@ -76,11 +75,6 @@ impl<'a> Findings<'a> {
     /// For values that were read from `tree`.
     pub fn in_file(tree: &'a Node, left_out: BTreeSet<(String, usize)>) -> Self {
         Self { tree: Some(tree), left_out, ..Self::default() }
-    }
-
-    /// Records that the configuration uses `key`, which only nodes with `feature` support.
-    pub fn needs_feature(&mut self, key: &'static str, feature: Feature) {
-        self.versioned_keys.insert((key, feature.since()));
     }
 
     pub fn has_file(&self) -> bool {

@@ -91,7 +91,7 @@ impl<K: Kind> Source for Setting<K> {
     type Value = K::Value;
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        vec![Key { name, aliases: &[], about, presence: self.presence, shape: self.kind.shape() }]
+        vec![Key { name, about, presence: self.presence, shape: self.kind.shape() }]
     }
 
     fn read(
@@ -149,13 +149,7 @@ impl<T: Clone + PartialEq, E: Into<Expected>> Source for OwnName<T, E> {
     type Value = T;
 
     fn keys(&self, _: &'static str, about: &'static str) -> Vec<Key> {
-        vec![Key {
-            name: OWN_NAME,
-            aliases: &[],
-            about,
-            presence: Presence::Required,
-            shape: text(self.0).shape(),
-        }]
+        vec![Key { name: OWN_NAME, about, presence: Presence::Required, shape: text(self.0).shape() }]
     }
 
     fn read(&self, _: &'static str, fields: &Fields<'_>, diagnostics: &mut Diagnostics) -> Option<T> {

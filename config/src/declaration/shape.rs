@@ -1,5 +1,5 @@
 //! A description of what a configuration file may contain. It is built from the section declarations, and
-//! drives the JSON Schemas, the reference, the YAML export and alias resolution.
+//! drives the JSON Schemas, the reference and the YAML export.
 
 use std::time::Duration;
 
@@ -7,8 +7,6 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Key {
     pub name: &'static str,
-    /// The key's old names, which are still accepted.
-    pub aliases: &'static [&'static str],
     /// The description in the reference.
     pub about: &'static str,
     pub presence: Presence,

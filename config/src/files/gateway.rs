@@ -13,7 +13,7 @@ use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Expected, Parsed, Position,
 use crate::findings::Findings;
 use crate::ids::RouteName;
 use crate::reader::{ConfigValue, Diagnostics};
-use crate::{alias, configuration, lint, quorum_loss, variables, yaml};
+use crate::{configuration, lint, quorum_loss, variables, yaml};
 
 pub(crate) use self::inheritance::describe_provider;
 pub use crate::check::passthrough::newly_passed_through;
@@ -32,7 +32,6 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
 
     // Read each section on its own.
     let mut diagnostics = Diagnostics::default();
-    alias::normalize(&mut tree, &configuration::keys(), &mut diagnostics);
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
     let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
     partial.fill_in_costs();
@@ -68,7 +67,8 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     Ok(checked)
 }
 
-/// The names of the quotas for which the YAML `source` has `on_crash: deduct`. It validates nothing else.
+/// The names of the quotas for which the YAML `source` has `on_crash: deduct`. It validates nothing else,
+/// so `source` may have keys that [`parse`] rejects.
 pub fn quotas_with_written_deduct(source: &str) -> Vec<String> {
     let Ok(tree) = yaml::read_all(source) else { return Vec::new() };
     let Some(yaml::Value::Map(quotas)) = tree.get("quotas").map(|quotas| &quotas.value) else {

@@ -60,7 +60,7 @@ fn places(keys: &[Key], name: &str, written_at: &str) -> Option<String> {
 fn search_section(keys: &[Key], path: &str, name: &str, found: &mut Vec<String>) {
     let separator = if path.is_empty() { "" } else { "." };
     for key in keys.iter().filter(|key| key.name != OWN_NAME) {
-        if key.name == name || key.aliases.contains(&name) {
+        if key.name == name {
             found.push(path.to_owned());
         }
         search_value(&key.shape, &format!("{path}{separator}{}", key.name), name, found);

@@ -38,7 +38,7 @@ use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Section, defaults, section};
 use crate::shape::Key;
 use crate::variables::Expansion;
-use crate::{alias, lint, variables, yaml};
+use crate::{lint, variables, yaml};
 
 /// Parses a node file in an empty environment. See [`parse_in`].
 ///
@@ -70,9 +70,8 @@ pub fn parse_for_process(
     memory: MemoryLimit,
 ) -> Parsed<NodeFile> {
     let written = yaml::read_with_overlays(text).map_err(|diagnostic| vec![diagnostic])?;
-    let mut tree = environment::expand(&written, environment)?;
+    let tree = environment::expand(&written, environment)?;
     let mut diagnostics = Diagnostics::default();
-    alias::normalize(&mut tree, &keys(), &mut diagnostics);
     let partial = NodeSections::read(&ConfigValue::root_in(&tree, folder), &mut diagnostics);
     misplaced_keys::add_help(FileKind::Node, &mut diagnostics);
     variables::check(&written, Expansion::Environment, &mut diagnostics.list);

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::diagnostic::Diagnostic;
-use crate::reader::Diagnostics;
 use crate::yaml::{self, Node, Value};
-use crate::{alias, configuration, export, gateway};
+use crate::{export, gateway};
 
 /// A value that was added, removed or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -20,8 +19,8 @@ pub struct Difference {
     pub after: Option<String>,
 }
 
-/// All differences, in the order of the new source. Comments, layout and the choice between a key and its
-/// alias are ignored. With `route_defaults`, routes are compared by their effective values.
+/// All differences, in the order of the new source. Comments and layout are ignored. With
+/// `route_defaults`, routes are compared by their effective values.
 ///
 /// # Errors
 /// If either source is not valid YAML.
@@ -83,7 +82,6 @@ pub fn contract_differences(
 
 fn read_normalized(text: &str) -> Result<Node, Diagnostic> {
     let mut tree = yaml::read_all(text)?;
-    alias::normalize(&mut tree, &configuration::keys(), &mut Diagnostics::default());
     keep_decimals(&mut tree);
     Ok(tree)
 }

@@ -169,10 +169,7 @@ fn entries(section: &Value, shape: &Shape) -> Vec<String> {
     let (Value::Object(canonical), Shape::Section(keys)) = (section, shape) else { return Vec::new() };
     let fields = file_fields(canonical);
     let entry = |key: &Key| {
-        let value = fields
-            .get(key.name)
-            .or_else(|| key.aliases.iter().find_map(|alias| fields.get(*alias)))
-            .filter(|value| !is_omitted(value, key))?;
+        let value = fields.get(key.name).filter(|value| !is_omitted(value, key))?;
         let written = flow(value, &key.shape);
         let is_same =
             |text: &str| text == written || parse_duration(text).is_ok_and(|it| show_duration(it) == written);
@@ -183,14 +180,13 @@ fn entries(section: &Value, shape: &Shape) -> Vec<String> {
 }
 
 /// The fields of a section under the keys that a file uses. Lists every field whose canonical form has
-/// another name or structure.
+/// another structure.
 fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, value) in canonical {
         let has = |inner: &str| value.get(inner).is_some();
         let (name, value) = match name.as_str() {
-            "matches" => ("match", value.clone()),
-            "charges" => ("quotas", value.clone()),
+            "share" if canonical.contains_key("within") => ("target", value.clone()),
             "access" => ("access", value.get("Token").cloned().unwrap_or_else(|| json!("public"))),
             "key" if *value == json!([]) => ("key", json!("all")),
             "limit" if value.is_string() && !canonical.contains_key("period") => {
@@ -210,11 +206,29 @@ fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
             "path" if has("template") && !canonical.contains_key("methods") => {
                 ("template", value["template"].clone())
             }
-            name => (name, value.clone()),
+            name => (key_name(name), value.clone()),
         };
         fields.insert(snake_case(name), value);
     }
     fields
+}
+
+/// The key that a file uses for a field of the canonical JSON.
+fn key_name(field: &str) -> &str {
+    match field {
+        "charges" => "quotas",
+        "last_good_for" | "stale_for" => "stale_if_error",
+        "matches" => "match",
+        "objectives" => "slo",
+        "otherwise" => "default",
+        "permission" => "forward_auth",
+        "resolve_every" => "dns_refresh_interval",
+        "retries_share" => "retry_budget",
+        "share" => "percentage",
+        "tell_upstream" => "identity_headers",
+        "within" => "threshold",
+        field => field,
+    }
 }
 
 fn endpoints(canonical: &Value, upstream: &Map<String, Value>) -> Value {
@@ -234,7 +248,7 @@ fn endpoints(canonical: &Value, upstream: &Map<String, Value>) -> Value {
         if weight == 1 && !is_standby && zone.is_none() {
             return json!(url);
         }
-        json!({"url": url, "weight": weight, "standby": is_standby, "zone": zone})
+        json!({"url": url, "weight": weight, "backup": is_standby, "zone": zone})
     };
     Vec::<Endpoint>::deserialize(canonical).unwrap_or_default().into_iter().map(write).collect()
 }
@@ -342,10 +356,10 @@ mod tests {
         let text = r#"
 upstreams:
   a:
-    endpoints: [{url: "http://a:1", weight: 3, zone: eu}, {url: "http://b:1", standby: true}, "http://_w._tcp.c"]
+    endpoints: [{url: "http://a:1", weight: 3, zone: eu}, {url: "http://b:1", backup: true}, "http://_w._tcp.c"]
     drained: ["http://a:1"]
     balance: {hash: {cookie: sid}}
-    retries_share: 100%
+    retry_budget: 100%
     health_check: {}
   "1": {endpoints: "http://d:1", balance: {hash: client}}
   "true": {endpoints: "http://e:1", balance: round-robin}
@@ -365,10 +379,10 @@ routes:
     access:
       issuers: main
       credential_from: [authorization, {websocket_protocol: bearer}, {query: t}]
-      tell_upstream: {x-tenant: tenant, x-org: {claim: org}}
-    permission: {upstream: "1", path: /check, copy_headers: x-user}
+      identity_headers: {x-tenant: tenant, x-org: {claim: org}}
+    forward_auth: {upstream: "1", path: /check, copy_headers: x-user}
     idempotency_keys: {}
-    objectives: {availability: 99.95%}
+    slo: {availability: 99.95%}
     fallback: {status: 503, body: "a\n\u001b\u009b\u2028 # b"}
 "#;
 

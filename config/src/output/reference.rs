@@ -13,22 +13,12 @@ pub struct KeyReference {
     /// Such as `upstreams.NAME.tls.ca` or `routes[].name`. The keys of a shared value type start with the
     /// type's name.
     pub path: String,
-    /// The key's old names, which are still accepted.
-    pub aliases: &'static [&'static str],
     /// The accepted values and their bounds.
     pub value: String,
     /// The default, or whether the key is required.
     pub default: String,
     /// The description.
     pub about: &'static str,
-}
-
-impl KeyReference {
-    /// The key's path with each of its old names.
-    pub fn alias_paths(&self) -> impl Iterator<Item = String> {
-        let name_start = self.path.rfind('.').map_or(0, |dot| dot + 1);
-        self.aliases.iter().map(move |alias| format!("{}{alias}", &self.path[..name_start]))
-    }
 }
 
 /// All keys of the gateway configuration.
@@ -70,13 +60,7 @@ impl Reference {
             };
 
             let value = describe(&key.shape);
-            self.keys.push(KeyReference {
-                path: path.clone(),
-                aliases: key.aliases,
-                value,
-                default,
-                about: key.about.trim(),
-            });
+            self.keys.push(KeyReference { path: path.clone(), value, default, about: key.about.trim() });
 
             // Its keys are listed under `routes`.
             if path != "route_defaults" {

@@ -73,7 +73,6 @@ fn section(keys: &[Key]) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
     let mut one_of = Vec::new();
-    let mut all_of = Vec::new();
     for key in keys.iter().filter(|key| key.name != OWN_NAME) {
         let mut property = value(&key.shape);
         let about = key.about.trim();
@@ -84,15 +83,6 @@ fn section(keys: &[Key]) -> Value {
         };
         properties.insert(key.name.to_owned(), property);
 
-        for &alias in key.aliases {
-            let mut property = value(&key.shape);
-            property["description"] = format!("Alias of `{}`.", key.name).into();
-            properties.insert(alias.to_owned(), property);
-            all_of.push(either_name(key, alias));
-        }
-        if !key.aliases.is_empty() {
-            continue;
-        }
         match key.presence {
             Presence::Required => required.push(key.name),
             Presence::OneOf => one_of.push(json!({"required": [key.name]})),
@@ -106,21 +96,10 @@ fn section(keys: &[Key]) -> Value {
         "required": required,
         "additionalProperties": false,
     });
-    if !all_of.is_empty() {
-        schema["allOf"] = all_of.into();
-    }
     if !one_of.is_empty() {
         schema["oneOf"] = one_of.into();
     }
     schema
-}
-
-/// Forbids using both names of a key, and requires one of them if the key is required.
-fn either_name(key: &Key, alias: &str) -> Value {
-    match key.presence {
-        Presence::Required => json!({"oneOf": [{"required": [key.name]}, {"required": [alias]}]}),
-        _ => json!({"not": {"required": [key.name, alias]}}),
-    }
 }
 
 fn value(shape: &Shape) -> Value {

@@ -22,7 +22,7 @@ pub use crate::diagnostic::Expected;
 
 /// The longest key in a path, in characters. No valid key is longer, and every value below it has a copy of
 /// its path.
-pub(crate) const PATH_KEY_CHARS_MAX: usize = 256;
+const PATH_KEY_CHARS_MAX: usize = 256;
 
 /// The diagnostics collected so far.
 #[derive(Debug, Default)]

@@ -75,6 +75,9 @@ impl Node {
 pub struct Key {
     pub position: Position,
     pub text: String,
+    /// The bytes that spell the key, with its quotes, counted after any byte order mark. For a key that an
+    /// alias repeats, they are at the anchor. Empty if the key does not come from YAML.
+    pub span: Range<u32>,
 }
 
 /// A YAML value. A map keeps its order and its duplicate keys.
@@ -405,11 +408,15 @@ fn options(text_bytes: usize, documents_max: usize, nodes_max: usize) -> serde_s
 }
 
 fn node(spanned: Spanned<Value>) -> Node {
-    let span = spanned.defined.span();
+    let span = byte_range(spanned.defined);
+    Node { position: position(spanned.referenced), value: spanned.value, literal: None, span }
+}
+
+fn byte_range(location: serde_saphyr::Location) -> Range<u32> {
+    let span = location.span();
     let narrow = |bytes: Option<u64>| bytes.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(0);
     let start = narrow(span.byte_offset());
-    let span = start..start.saturating_add(narrow(span.byte_len()));
-    Node { position: position(spanned.referenced), value: spanned.value, literal: None, span }
+    start..start.saturating_add(narrow(span.byte_len()))
 }
 
 fn document(spanned: Spanned<Value>, source: &Standardized<'_>) -> Node {
@@ -421,11 +428,17 @@ fn document(spanned: Spanned<Value>, source: &Standardized<'_>) -> Node {
 /// Also makes the spans refer to the source, which callers have, instead of the standardized text.
 fn copy_literals(node: &mut Node, source: &Standardized<'_>) {
     let written = source.text.get(node.span.start as usize..node.span.end as usize).unwrap_or_default();
-    node.span = source.source_offset(node.span.start)..source.source_offset(node.span.end);
+    node.span = source.source_range(&node.span);
 
     let is_literal = match &mut node.value {
         Value::List(items) => return items.iter_mut().for_each(|item| copy_literals(item, source)),
-        Value::Map(entries) => return entries.iter_mut().for_each(|(_, value)| copy_literals(value, source)),
+        Value::Map(entries) => {
+            for (key, value) in entries {
+                key.span = source.source_range(&key.span);
+                copy_literals(value, source);
+            }
+            return;
+        }
         Value::Text(_) => false,
         Value::Null => written == "~" || written.eq_ignore_ascii_case("null"),
         Value::Bool(value) => written.to_ascii_lowercase().parse() == Ok(*value),
@@ -538,7 +551,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
         let mut map = Vec::new();
         while let Some(key) = entries.next_key::<Spanned<String>>()? {
             let value = entries.next_value::<Spanned<Value>>()?;
-            map.push((Key { position: position(key.referenced), text: key.value }, node(value)));
+            let span = byte_range(key.defined);
+            map.push((Key { position: position(key.referenced), text: key.value, span }, node(value)));
         }
         Ok(Value::Map(expand_merge_keys(map)))
     }

@@ -114,7 +114,7 @@ pub(crate) fn parse_host_header(text: &str) -> Result<String, Expected> {
     }
 }
 
-pub(crate) const NETWORK_RULE: &str = "a network such as 10.0.0.0/8, or an address";
+const NETWORK_RULE: &str = "a network such as 10.0.0.0/8, or an address";
 
 /// A CIDR network without host bits, or a single address.
 pub(crate) fn parse_network(text: &str) -> Result<IpNet, Expected> {

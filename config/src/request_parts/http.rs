@@ -8,9 +8,9 @@ fn is_token(text: &str) -> bool {
     (1..=256).contains(&text.len()) && text.bytes().all(plain)
 }
 
-pub(crate) const HEADER_NAME_RULE: &str = "the name of a header, such as x-version";
-pub(crate) const SUBPROTOCOL_RULE: &str = "the name of a subprotocol, such as bearer";
-pub(crate) const METHOD_RULE: &str = "a method, such as GET";
+const HEADER_NAME_RULE: &str = "the name of a header, such as x-version";
+const SUBPROTOCOL_RULE: &str = "the name of a subprotocol, such as bearer";
+const METHOD_RULE: &str = "a method, such as GET";
 
 /// Header names are case-insensitive, and are stored in lower case.
 pub(crate) fn parse_header_name(name: &str) -> Result<String, Expected> {

@@ -99,7 +99,7 @@ impl Path {
     }
 
     /// Whether it is an exact path or a template that ends in `/`, other than the root.
-    pub(crate) fn has_trailing_slash(&self) -> bool {
+    fn has_trailing_slash(&self) -> bool {
         matches!(self, Self::Exact(_) | Self::Template(_)) && has_trailing_slash(self.text())
     }
 
@@ -292,7 +292,7 @@ pub(crate) fn is_plain(path: &str) -> bool {
 }
 
 /// Whether `path` ends in `/` and is not the root.
-pub(crate) fn has_trailing_slash(path: &str) -> bool {
+fn has_trailing_slash(path: &str) -> bool {
     path.len() > 1 && path.ends_with('/')
 }
 
@@ -309,7 +309,7 @@ pub(crate) fn parse_exact(path: &str) -> Result<String, Expected> {
     parse_plain(path, "use `prefix`, `template` or `regex` to match several paths")
 }
 
-pub(crate) const PATH_RULE: &str =
+const PATH_RULE: &str =
     "a path such as /orders: visible ASCII without `?`, `#`, `\\`, empty or dot segments; `%20` for a space";
 
 /// For a regular expression in the syntax of Kong or nginx, where it need not match the whole path.

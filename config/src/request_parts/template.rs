@@ -172,10 +172,6 @@ impl HeaderTemplate {
         &self.parts
     }
 
-    pub(crate) fn has_client_certificate(&self) -> bool {
-        self.names().any(|name| matches!(Variable::named(name), Some(Variable::ClientCertificate(_))))
-    }
-
     /// The names of its placeholders.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(Part::name)

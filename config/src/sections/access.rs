@@ -89,17 +89,17 @@ section! {
         /// Users who authenticate with a password. The user name becomes the client, which has no tenant,
         /// scopes or claims.
         basic_auth: Option<Box<BasicAccess>> =
-            section::<BasicAccess>().boxed().optional("no passwords").since(9),
+            section::<BasicAccess>().boxed().optional("no passwords"),
         /// Whether to redirect browsers without a credential to the OIDC login of the first of `issuers` that
         /// has `login`.
         login: bool = Boolean.or("false"),
         /// The client to log in with: one of that issuer's `login.clients`.
         login_client: Option<String> =
-            name(parse_client_name).optional("the client of `login` itself").since(4),
+            name(parse_client_name).optional("the client of `login` itself"),
         /// Whether a request without a credential is served anonymously. It skips the quotas by tenant,
         /// client or claim. An invalid credential still gets 401, unless its location has
         /// `ignore_invalid`.
-        optional: bool = Boolean.or("false").since(10),
+        optional: bool = Boolean.or("false"),
         /// Where to look for the credential. The first location that has a value is used.
         credential_from: Vec<CredentialSource> = texts(credential_source(), 8)
             .or_empty(
@@ -115,15 +115,15 @@ section! {
         claims: BTreeMap<String, Vec<String>> = claims().or_empty("any"),
         /// Whether to publish `issuers` and the scopes as OAuth protected resource metadata (RFC 9728), and
         /// to name that document in `WWW-Authenticate`. MCP clients find their authorization server there.
-        resource_metadata: bool = Boolean.or("false").since(9),
+        resource_metadata: bool = Boolean.or("false"),
         /// Whether to forward the credential to the upstream.
         forward_credential: bool = Boolean.or("false"),
         /// Which token of a login session `forward_credential` forwards.
-        session_token: SessionToken = Words(&SessionToken::ALL).or("id_token").since(4),
+        session_token: SessionToken = Words(&SessionToken::ALL).or("id_token"),
         /// Headers that pass the caller's identity to the upstream. Client-supplied headers with these names
         /// are removed.
         #[serde(rename = "tell_upstream")]
-        identity_headers alias "tell_upstream": BTreeMap<String, IdentityPart> =
+        identity_headers: BTreeMap<String, IdentityPart> =
             map(parse_set, part(), 32).or_empty("none"),
         /// How long a node that has lost contact with its cluster keeps serving the route from its last known
         /// state. During that time it may accept revoked credentials. `quorum_loss.serve_for` replaces the

@@ -77,12 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn acme_is_normalized_exported_and_withheld_from_older_nodes() {
+    fn acme_is_normalized_and_exported() {
         let keys =
             "hosts: API.example., email: a@b.example, external_account: {key_id: k, hmac_key: {file: eab}}";
         let parsed = gateway::parse(&file(keys)).expect("it is valid").value;
         assert_eq!(parsed.acme.as_ref().expect("it is set").hosts, ["api.example"]);
-        assert_eq!(parsed.keys_newer_than(6), ["acme"]);
         assert_eq!(gateway::parse(&export::to_yaml(&parsed)).expect("it is valid").value, parsed);
     }
 

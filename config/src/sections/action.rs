@@ -7,14 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::declare::{choice, section};
-use crate::findings::{Findings, ValuePath};
 use crate::host::{parse_host_header, parse_one_host};
 use crate::http::{parse_cookie_name, parse_header_name, parse_media_type};
 use crate::identity::parse_claim_name;
 use crate::ids::UpstreamName;
 use crate::kind::{Kind, Number, Size, Words, list, map, name, short_or, text, timeout};
 use crate::path::{InvalidPath, parse_exact, parse_prefix};
-use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields};
 use crate::section::{Choice, Partial, at_most_one, exactly_one, one_key, section};
 use crate::shape::Shape;
@@ -78,10 +76,6 @@ impl Kind for OnlyTrue {
 
     fn shape(&self) -> Shape {
         Shape::Boolean
-    }
-
-    fn check(&self, _: &bool, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        findings.needs_feature("usage", Feature::Accounts);
     }
 }
 
@@ -362,18 +356,6 @@ impl Kind for Branches {
     fn shape(&self) -> Shape {
         self.list().shape()
     }
-
-    fn check(&self, branches: &Vec<Branch>, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        for (name, is_used) in [
-            ("split with more than 8 branches", branches.len() > 8),
-            ("split weight above 1000", branches.iter().any(|branch| branch.weight > 1_000)),
-            ("split branch with a status", branches.iter().any(|branch| branch.upstream().is_none())),
-        ] {
-            if is_used {
-                findings.needs_feature(name, Feature::ExtendedSplits);
-            }
-        }
-    }
 }
 
 choice! {
@@ -399,7 +381,7 @@ section! {
             .not_empty("at least one partition", "")
             .required(),
         /// The upstream for requests whose key is unlisted, missing, or has several values.
-        otherwise as "default" alias "otherwise": Option<UpstreamName> =
+        otherwise as "default": Option<UpstreamName> =
             name(UpstreamName::parse).optional("they get 404"),
     }
 }
@@ -440,7 +422,7 @@ section! {
         /// The upstream that receives the copies.
         upstream: UpstreamName = name(UpstreamName::parse).required(),
         /// Percentage of requests to mirror, sampled independently.
-        share as "percentage" alias "share": Percentage = text(Percentage::parse).required(),
+        share as "percentage": Percentage = text(Percentage::parse).required(),
         /// Requests with a larger body are not mirrored.
         body_bytes_max: u64 = Size(0..=1 << 20).or("64KiB").always_stored(),
         /// Timeout from the request headers to the last byte of the mirror's response.

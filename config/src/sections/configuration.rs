@@ -60,13 +60,11 @@ macro_rules! configuration {
         pub(crate) fn keys() -> Vec<Key> {
             vec![$(Key {
                 name: stringify!($field),
-                aliases: &[],
                 about: concat!($($doc),+),
                 presence: $presence,
                 shape: shape::<$section>($len_max, configuration!(@is_map $($name)?)),
             },)+ $(Key {
                 name: stringify!($only),
-                aliases: &[],
                 about: concat!($($only_doc),+),
                 presence: Optional($without),
                 shape: Shape::Section($only_section::keys()),

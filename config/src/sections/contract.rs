@@ -80,15 +80,15 @@ section! {
         /// The largest JSON or form body, which is buffered for validation.
         body_bytes_max: u64 = Size(1 << 10..=32 << 20).or("4MiB"),
         /// Deviations from the document to accept.
-        tolerate: Vec<Tolerance> = texts(Words(&Tolerance::ALL), 16).or_empty("none").since(7),
+        tolerate: Vec<Tolerance> = texts(Words(&Tolerance::ALL), 16).or_empty("none"),
         /// Whether operations without a security requirement need no credential. Such requests skip the
         /// quotas by tenant, client or claim.
-        allow_anonymous: bool = Boolean.or("false").since(7),
+        allow_anonymous: bool = Boolean.or("false"),
         /// Settings of single operations, by `operationId`.
         operations: BTreeMap<String, OperationSettings> =
-            map(plain_text, section(), 1_000).or_empty("none").since(7),
+            map(plain_text, section(), 1_000).or_empty("none"),
         /// Settings of the document's security schemes, by name.
-        schemes: BTreeMap<String, SchemeSettings> = map(plain_text, section(), 64).or_empty("none").since(7),
+        schemes: BTreeMap<String, SchemeSettings> = map(plain_text, section(), 64).or_empty("none"),
     }
 }
 
@@ -103,9 +103,9 @@ section! {
     /// How one operation of a contract is validated.
     stored pub struct OperationSettings {
         /// Replaces the route's `mode`. If the route enforces security requirements, they stay enforced.
-        mode: Option<Mode> = Words(&Mode::ALL).optional("the route's").since(7),
+        mode: Option<Mode> = Words(&Mode::ALL).optional("the route's"),
         /// The path parameter that can contain slashes.
-        multi_segment: Option<String> = text(plain_text).optional("as in the document").since(7),
+        multi_segment: Option<String> = text(plain_text).optional("as in the document"),
     }
 }
 
@@ -114,13 +114,13 @@ section! {
     stored pub struct SchemeSettings {
         /// Tokens of these issuers meet the scheme.
         issuers: Vec<IssuerName> =
-            texts(name(IssuerName::parse), 64).or_empty("by the scheme's type").since(7),
+            texts(name(IssuerName::parse), 64).or_empty("by the scheme's type"),
         /// Whether API keys meet the scheme, whatever its type.
-        api_keys: bool = Boolean.or("false").since(7),
+        api_keys: bool = Boolean.or("false"),
         /// Scopes that the credential needs, besides those in the document.
-        scopes: Vec<String> = texts(text(parse_scope), 64).or_empty("none").since(7),
+        scopes: Vec<String> = texts(text(parse_scope), 64).or_empty("none"),
         /// `false` leaves the scheme to the upstream or to forward auth.
-        verify: bool = Boolean.or("true").since(7),
+        verify: bool = Boolean.or("true"),
     }
 }
 

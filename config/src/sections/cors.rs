@@ -22,7 +22,7 @@ section! {
         /// this.
         credentials: bool = Boolean.or("false"),
         /// The methods that a preflight allows. Browsers always allow GET, HEAD and POST.
-        methods: Vec<String> = texts(text(parse_method), 64).or_empty("those of the route").since(7),
+        methods: Vec<String> = texts(text(parse_method), 64).or_empty("those of the route"),
         /// Allowed request headers. `*` allows all, also with `credentials`.
         headers: Vec<String> = texts(text(parse_header_name), 64).or_empty("whatever the preflight requests"),
         /// Response headers that pages may read, in addition to the gateway's own.
@@ -44,16 +44,6 @@ fn check_cors(cors: &mut Partial<Cors>, fields: &Fields<'_>, diagnostics: &mut D
     }
 }
 
-impl Cors {
-    /// Whether it lists the origin of an app or a browser extension.
-    pub(crate) fn has_app_origin(&self) -> bool {
-        self.origins
-            .iter()
-            .filter_map(|origin| origin.split_once("://"))
-            .any(|(scheme, _)| is_app_scheme(scheme))
-    }
-}
-
 /// Whether a lower-case scheme (RFC 3986 section 3.1) can be an app's own. Pages from `file` send the origin
 /// `null`, and no page comes from the other schemes that browsers reserve.
 fn is_app_scheme(scheme: &str) -> bool {
@@ -62,7 +52,7 @@ fn is_app_scheme(scheme: &str) -> bool {
         && !matches!(scheme, "http" | "https" | "file" | "ftp" | "ws" | "wss")
 }
 
-pub(crate) const ORIGIN_RULE: &str = "an origin such as https://shop.example, without a path";
+const ORIGIN_RULE: &str = "an origin such as https://shop.example, without a path";
 
 /// Normalizes an origin to its serialized form (RFC 6454 section 6.2). A leading `*.` is allowed.
 fn parse_origin(text: &str) -> Result<String, Expected> {

@@ -8,10 +8,8 @@ use crate::amount::{Decimal, DecimalNumber, serialized_as_string};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::expressions::{parse_expression_name, resembles_expression};
-use crate::findings::{Findings, ValuePath};
 use crate::http::parse_header_name;
 use crate::kind::{Kind, text};
-use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics};
 use crate::section::{Section, one_key, section};
 use crate::shape::{Key, Presence, Shape};
@@ -153,15 +151,6 @@ impl Kind for CostKind {
         let late = form(LateCost::keys(), "required for a late cost");
         let computed = form(ComputedCost::keys(), "required for a computed cost");
         Shape::Either(vec![DecimalNumber.shape(), Shape::Section(late.chain(computed).collect())])
-    }
-
-    fn check(&self, cost: &Cost, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        if matches!(cost, Cost::Late(_)) {
-            findings.needs_feature("cost.reserve", Feature::LateCosts);
-        }
-        if matches!(cost, Cost::Computed(_)) {
-            findings.needs_feature("cost.value", Feature::Expressions);
-        }
     }
 }
 

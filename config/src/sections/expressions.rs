@@ -4,7 +4,6 @@
 //! whatever the version of the CEL library.
 
 mod grants;
-mod new_names;
 mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,11 +50,6 @@ impl ExpressionSource {
 
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-
-    /// The first variable or function in it that needs [`Feature::HeaderRules`](crate::protocol::Feature).
-    pub(crate) fn name_since_header_rules(&self) -> Option<&'static str> {
-        new_names::since_header_rules(&self.0)
     }
 }
 

@@ -69,7 +69,7 @@ section! {
         tenants: BTreeSet<TenantId> = Tenants.or_empty("none"),
         /// Enables the flag for this percentage of tenants, or of client addresses where there is no tenant.
         /// Raising it never disables the flag for a caller.
-        share as "percentage" alias "share": Option<Percentage> = text(Percentage::parse).optional("none"),
+        share as "percentage": Option<Percentage> = text(Percentage::parse).optional("none"),
         /// Enables the flag for requests that list it in this header. Meant for testing; it is not access
         /// control.
         header: Option<String> = text(parse_header_name).optional("none"),

@@ -10,7 +10,6 @@ use crate::host::parse_one_host;
 use crate::http::{parse_header_name, parse_header_value};
 use crate::kind::{Boolean, Kind, list, map, short_or, text, texts};
 use crate::path::parse_exact;
-use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::section::section;
 use crate::shape::Shape;
@@ -72,7 +71,7 @@ section! {
         /// Appends headers, keeping existing values. A list adds several of one name, such as `set-cookie`.
         add: HeaderValues = map(parse_set, OneOrSeveral, 32).or_empty("none"),
         /// Like `set`, but also on the gateway's own error responses.
-        always: HeaderValues = values().or_empty("none").since(7),
+        always: HeaderValues = values().or_empty("none"),
     }
 }
 
@@ -151,20 +150,8 @@ impl Kind for EditValueKind {
     }
 
     fn check(&self, value: &EditValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        match value {
-            EditValue::Several(_) => {
-                findings.error(path, "a list", "one value");
-            }
-            EditValue::Literal(text) if text.len() > 1 << 10 => {
-                findings.needs_feature("header value above 1 KiB", Feature::ExtendedHeaderValues);
-            }
-            EditValue::Literal(_) => {}
-            EditValue::Templated(value) if value.template.has_client_certificate() => {
-                findings.needs_feature("client certificate variable", Feature::HostClientCertificates);
-            }
-            EditValue::Templated(_) => {
-                findings.needs_feature("header template", Feature::ExtendedHeaderValues);
-            }
+        if matches!(value, EditValue::Several(_)) {
+            findings.error(path, "a list", "one value");
         }
     }
 }
@@ -197,7 +184,6 @@ impl Kind for OneOrSeveral {
 
     fn check(&self, value: &EditValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         let EditValue::Several(items) = value else { return Self::one().check(value, path, findings) };
-        findings.needs_feature("list of header values", Feature::HeaderRules);
         Self::several().check(items, path, findings);
     }
 }
@@ -264,7 +250,7 @@ section! {
         domain: BTreeMap<String, String> =
             map(parse_cookie_domain, text(parse_new_domain), 16).or_empty("unchanged"),
         /// Whether to add `Secure` to cookies that lack it, if the client's scheme is `https`.
-        secure: bool = Boolean.or("false").since(11),
+        secure: bool = Boolean.or("false"),
     }
 }
 

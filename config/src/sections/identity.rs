@@ -40,9 +40,9 @@ section! {
         /// An auth service that verifies credentials, with the keys of `forward_auth`. The headers of its
         /// approval are the claims. Only `tenant_claim`, `client_claim` and `scope_claim` can be combined
         /// with it.
-        service: Option<Box<ForwardAuth>> = section::<ForwardAuth>().boxed().optional("none").since(10),
+        service: Option<Box<ForwardAuth>> = section::<ForwardAuth>().boxed().optional("none"),
         /// The tenant IDs that may replace `{tenantid}` in `issuer`, or `*` for every tenant of the provider.
-        allowed_tenants: Vec<String> = texts(text(parse_allowed_tenant), 10_000).or_empty("none").since(4),
+        allowed_tenants: Vec<String> = texts(text(parse_allowed_tenant), 10_000).or_empty("none"),
         /// Accepted audiences. The `audience_claim` must contain one of them.
         audiences: Vec<String> = texts(any_text(), 64)
             .at_least(1, "at least one audience")
@@ -59,7 +59,7 @@ section! {
         ca: Option<String> = any_text().optional("the system's CAs"),
         /// Credentials for OIDC discovery and the JWKS. They are sent only to the origins of `issuer` and
         /// `jwks_url`.
-        credentials: Option<Credentials> = credentials().optional("none").since(4),
+        credentials: Option<Credentials> = credentials().optional("none"),
         /// Token introspection for opaque tokens. Without `keys` and `jwks_url`, it is used for all tokens.
         introspection: Option<Introspection> = section().optional("disabled"),
         /// OIDC browser login, for routes with `access.login`.
@@ -99,7 +99,7 @@ section! {
         /// may be accepted for this long.
         cache_for: Duration = DurationIn(Duration::from_secs(1)..=Duration::from_secs(3_600)).or("30s"),
         /// How much longer a cached token is accepted while the provider is unavailable.
-        stale_for as "stale_if_error" alias "stale_for": Duration =
+        stale_for as "stale_if_error": Duration =
             DurationIn(Duration::ZERO..=Duration::from_secs(24 * 3_600)).or("0s"),
     }
 }

@@ -128,7 +128,7 @@ pub enum BadLimit {
 /// The forms in which a file writes a limit: `100/s`, `{rate: 100/s, burst: 50}`, `{at_most: 10 in any 1h}`
 /// or `{at_most: 10 in any 1h, burst: 4}`.
 pub(crate) fn shapes() -> Vec<Shape> {
-    let key = |name, about, presence, shape| Key { name, aliases: &[], about, presence, shape };
+    let key = |name, about, presence, shape| Key { name, about, presence, shape };
     let keys = vec![
         key("rate", "The refill rate, such as `100/s`.", Presence::OneOf, text(Rate::parse).shape()),
         key(

@@ -28,7 +28,7 @@ section! {
         port: u16 = Number(1..=u16::MAX).required(),
         /// `tcp` serves only `tcp_routes`, and has no `public_port`, `tls` or `hosts`.
         protocol: ListenerProtocol =
-            Words(&[("http", ListenerProtocol::Http), ("tcp", ListenerProtocol::Tcp)]).or("http").since(11),
+            Words(&[("http", ListenerProtocol::Http), ("tcp", ListenerProtocol::Tcp)]).or("http"),
         /// The port that clients connect to, for redirects and `X-Forwarded-Port`.
         public_port: Option<u16> = Number(1..=u16::MAX).optional("`port`"),
         /// Whether it serves HTTPS.
@@ -58,7 +58,7 @@ section! {
             .or_empty("those of the next wider host"),
         /// Requests client certificates for this host. The listener needs `tls`.
         client_certificates: Option<Box<HostClientCertificates>> =
-            section::<HostClientCertificates>().boxed().optional("none are requested").since(9),
+            section::<HostClientCertificates>().boxed().optional("none are requested"),
     }
 }
 

@@ -33,7 +33,7 @@ section! {
         hosts: Vec<String> =
             any_of(text(parse_host), "at least one host").or_empty("all").always_stored(),
         /// Whether `*` in `hosts` matches exactly one label, as in an Ingress.
-        single_label_wildcards: bool = Boolean.or("false").since(8),
+        single_label_wildcards: bool = Boolean.or("false"),
         /// Conditions on headers, by lower-case name.
         headers: BTreeMap<String, Condition> =
             conditions(parse_condition_name, "at least one header").or_empty("any"),
@@ -45,11 +45,11 @@ section! {
             conditions(parse_cookie_name, "at least one cookie").or_empty("any"),
         /// The scheme of the client's request, as a trusted proxy reports it if there is one.
         scheme: Option<Scheme> =
-            Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("both").since(4),
+            Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("both"),
         /// One of these listeners: `http`, `https`, `quota-service`, or a name from either file's
         /// `listeners`.
         listeners: Vec<ListenerName> =
-            any_of(name(ListenerName::parse), "at least one listener").or_empty("all").since(7),
+            any_of(name(ListenerName::parse), "at least one listener").or_empty("all"),
         /// The client's address must be in one of these networks. Other clients fall through to the next
         /// matching route; use `ip_restriction` to reject them.
         sources: Vec<IpNet> =
@@ -67,8 +67,8 @@ const ALTERNATIVES_MAX: usize = 64;
 const CONDITIONS_MAX: usize = 16;
 /// The longest value in a condition.
 const VALUE_BYTES_MAX: usize = 4_096;
-/// The longest value of a claim, and in a condition before protocol 8.
-const SHORT_VALUE_BYTES_MAX: usize = 512;
+/// The longest value of a claim.
+const CLAIM_VALUE_BYTES_MAX: usize = 512;
 /// Help for an empty list or map.
 const LEAVE_OUT: &str = "omit `KEY` to match everything";
 
@@ -86,7 +86,7 @@ fn conditions(
 
 /// Claims, each with its allowed values.
 pub(crate) fn claims() -> Map<String, Expected, List<impl Kind<Value = String>>> {
-    let one_of = texts(text(|text| parse_text(text, SHORT_VALUE_BYTES_MAX)), ALTERNATIVES_MAX)
+    let one_of = texts(text(|text| parse_text(text, CLAIM_VALUE_BYTES_MAX)), ALTERNATIVES_MAX)
         .at_least(1, "at least one value");
     map(parse_claim_name, one_of, CONDITIONS_MAX).not_empty("at least one claim", LEAVE_OUT)
 }
@@ -107,11 +107,6 @@ impl Match {
         };
         let conditions = self.headers.values().chain(self.query.values()).chain(self.cookies.values());
         path.into_iter().chain(conditions.filter_map(Condition::pattern))
-    }
-
-    pub(crate) fn has_long_value(&self) -> bool {
-        let mut conditions = self.headers.values().chain(self.query.values()).chain(self.cookies.values());
-        conditions.any(|it| matches!(it, Condition::Equal(text) if text.len() > SHORT_VALUE_BYTES_MAX))
     }
 
     /// Whether the route matches requests of this listener.

@@ -28,12 +28,12 @@ section! {
             texts(name(ModelName::parse), 1_000).at_least(1, "at least one model").or_empty("all `models`"),
         /// `tight` reserves a quarter of the worst case, so a budget can be exceeded by three times the open
         /// reservations. Prefer `overdraft` on the quota.
-        estimate: Estimate = Words(&Estimate::WORDS).or("worst-case").since(7),
+        estimate: Estimate = Words(&Estimate::WORDS).or("worst-case"),
         /// What happens to a request with a field or a tool whose effect on the cost the meter does not know.
-        unknown_fields: UnknownFields = Words(&UnknownFields::WORDS).or("forward").since(7),
+        unknown_fields: UnknownFields = Words(&UnknownFields::WORDS).or("forward"),
         /// What happens to a request that offers the model a provider's tool without a price in
         /// `per_tool_call`. With `forward`, the tool's calls are not billed, and raise an alert.
-        unpriced_tools: UnpricedTools = Words(&UnpricedTools::WORDS).or("forward").since(9),
+        unpriced_tools: UnpricedTools = Words(&UnpricedTools::WORDS).or("forward"),
         /// Reserves one input token for this many bytes of the request body. Above 1, the reservation is
         /// closer to the typical cost, but the input can cost up to this many times its reservation. Requires
         /// `api`.
@@ -66,7 +66,7 @@ fn apis() -> impl Kind<Value = Vec<Api>> {
     texts(Words(&Api::WORDS), Api::WORDS.len()).at_least(1, "at least one API")
 }
 
-/// Stores a single API as a string, which nodes before protocol 7 require.
+/// The canonical JSON has a single API as a string, and several as a list.
 mod one_or_many {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -175,28 +175,27 @@ section! {
         /// The model's name, as requests spell it, or a pattern with one `*`, such as `claude-*`.
         name: ModelName = OwnName(ModelName::parse),
         /// The upstream that serves the model.
-        upstream: Option<UpstreamName> = name(UpstreamName::parse).optional("the route's upstream").since(7),
+        upstream: Option<UpstreamName> = name(UpstreamName::parse).optional("the route's upstream"),
         /// The name that the upstream receives. `*` stands for the text that the pattern has matched.
-        provider_model: Option<ModelName> = name(ModelName::parse).optional("the requested name").since(7),
+        provider_model: Option<ModelName> = name(ModelName::parse).optional("the requested name"),
         /// Replaces the part of the path before the API's endpoint, such as `/v1` in `/v1/chat/completions`.
-        base_path: Option<String> = text(parse_prefix).like("^/").optional("the path is kept").since(7),
+        base_path: Option<String> = text(parse_prefix).like("^/").optional("the path is kept"),
         /// Takes the place of `base_path` for OpenAI's APIs. Gemini serves them under `/v1beta/openai`.
-        openai_base_path: Option<String> = text(parse_prefix).like("^/").optional("`base_path`").since(9),
+        openai_base_path: Option<String> = text(parse_prefix).like("^/").optional("`base_path`"),
         /// The APIs through which the upstream serves the model.
-        api: Vec<Api> = apis().or_empty("all APIs of the route").since(7),
+        api: Vec<Api> = apis().or_empty("all APIs of the route"),
         /// The models to try, in order, after a result without content, unless the request itself is at
         /// fault.
-        fallbacks: Vec<ModelName> = texts(name(ModelName::parse), 5).or_empty("none").since(7),
+        fallbacks: Vec<ModelName> = texts(name(ModelName::parse), 5).or_empty("none"),
         /// Timeout of one attempt with this model: until the response headers or, while a fallback is left,
         /// the first content.
-        timeout: Option<Duration> = attempt_timeout().optional("the route's `timeout`").since(9),
+        timeout: Option<Duration> = attempt_timeout().optional("the route's `timeout`"),
         /// Takes the place of `timeout` for a streamed request.
         stream_timeout: Option<Duration> = attempt_timeout()
-            .optional("`timeout`; without that, at most `4m` while a fallback is left")
-            .since(9),
+            .optional("`timeout`; without that, at most `4m` while a fallback is left"),
         /// How long a node tries the model last after consecutive failures. A provider's `Retry-After` takes
         /// precedence.
-        cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s").since(9),
+        cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s"),
         /// The model's context window. A prompt that clearly exceeds it is rejected.
         max_input_tokens: u64 = Number(1..=Self::TOKENS_MAX).required(),
         /// The most output tokens of one choice. A request's own maximum is lowered to it. `0` is for
@@ -205,21 +204,21 @@ section! {
         /// Prices per million tokens, in the currency of the route's quotas.
         per_million: Option<Prices> = section().optional("none; quotas of money cannot be charged"),
         /// Prices for service tiers and long prompts. A request for a tier without prices is rejected.
-        price_overrides: Vec<PriceOverride> = list(section(), 32).or_empty("none").since(7),
+        price_overrides: Vec<PriceOverride> = list(section(), 32).or_empty("none"),
         /// Multiplies the token prices, by Anthropic's `inference_geo`. A request for another region is
         /// rejected.
         region_factors: BTreeMap<String, Decimal> =
-            map(parse_variant, DecimalNumber, 32).or_empty("none").since(7),
+            map(parse_variant, DecimalNumber, 32).or_empty("none"),
         /// Prices of the tools that the provider runs.
-        per_tool_call: Option<ToolPrices> = section().optional("none").since(7),
+        per_tool_call: Option<ToolPrices> = section().optional("none"),
         /// The most input tokens of one image.
-        max_image_tokens: u64 = Number(1..=Self::TOKENS_MAX).or("12000").since(7),
+        max_image_tokens: u64 = Number(1..=Self::TOKENS_MAX).or("12000"),
         /// The field that limits a chat completion. Ollama reads only `max_tokens`, which OpenAI's reasoning
         /// models reject.
-        max_tokens_field: MaxTokensField = Words(&MaxTokensField::WORDS).or("max_completion_tokens").since(7),
+        max_tokens_field: MaxTokensField = Words(&MaxTokensField::WORDS).or("max_completion_tokens"),
         /// Moves a chat completion's maximum to `max_tokens_field`, for a server that rejects the other
         /// field.
-        rename_max_tokens: bool = Boolean.or("false").since(9),
+        rename_max_tokens: bool = Boolean.or("false"),
     }
 }
 

@@ -31,7 +31,7 @@ section! {
         /// admits the whole limit, and returns 429 beyond it, so each node that is cut off can admit the
         /// limit once more. Longer periods and money always use shares.
         rate_limits: RateLimits =
-            Words(&[("share", RateLimits::Share), ("whole", RateLimits::Whole)]).or("share").since(10),
+            Words(&[("share", RateLimits::Share), ("whole", RateLimits::Whole)]).or("share"),
     }
 }
 
@@ -183,7 +183,6 @@ routes:
         );
         assert_eq!(open.outage_policy().grace.as_secs(), 7200);
         assert_eq!(Vec::from_iter(open.routes_failing_closed().map(|it| it.name.to_string())), ["closed"]);
-        assert_eq!(open.keys_newer_than(8), ["local-share with a period", "quorum_loss"]);
 
         for setting in ["", "quorum_loss: {serve_for: 0s}"] {
             assert_eq!(effective(&parse(setting)), (vec![0, 0, 7200], vec![OnQuorumLoss::Deny; 2]));
@@ -191,23 +190,21 @@ routes:
     }
 
     #[test]
-    fn shares_are_the_default_and_are_stored_as_protocol_9_stores_them() {
+    fn shares_are_the_default_and_are_not_stored() {
         for setting in ["quorum_loss: {serve_for: 1h}", "quorum_loss: {serve_for: 1h, rate_limits: share}"] {
             let open = parse(setting);
             let stored = serde_json::to_string(&open.quorum_loss).expect("plain data");
 
             assert_eq!(stored, r#"{"serve_for":{"secs":3600,"nanos":0}}"#);
-            assert_eq!(open.keys_newer_than(9), [""; 0]);
             assert_eq!(open.outage_policy().rate_limits.divisor(3), 3);
         }
     }
 
     #[test]
-    fn whole_limits_need_protocol_10_and_are_exported() {
+    fn whole_limits_are_exported() {
         let whole = parse("quorum_loss: {serve_for: 1h, rate_limits: whole}");
 
         assert_eq!(whole.outage_policy().rate_limits.divisor(3), 1);
-        assert_eq!(whole.keys_newer_than(9), ["rate_limits"]);
         assert_eq!(gateway::parse(&export::to_yaml(&whole)).expect("it is valid").value, whole);
     }
 

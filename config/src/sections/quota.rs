@@ -188,48 +188,46 @@ section! {
         /// Makes it a calendar quota, whose usage starts at 0 in each period. Weeks start on Monday. `never`
         /// is for prepaid credit.
         period: Option<PeriodKind> =
-            Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit").since(4),
+            Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit"),
         /// The time zone in which a `day`, `week`, `month` or `year` starts.
-        time_zone: TimeZone = text(TimeZone::parse).or_empty("`UTC`").since(4),
+        time_zone: TimeZone = text(TimeZone::parse).or_empty("`UTC`"),
         /// What the quota counts. Money requires a `period`.
-        unit: Unit = text(Unit::parse).or("requests").since(4),
+        unit: Unit = text(Unit::parse).or("requests"),
         /// Leaves out the input tokens that a language model has read from its cache. Requires a rate limit
         /// with `unit: tokens`.
-        exclude_cached: bool = Boolean.or("false").since(7),
+        exclude_cached: bool = Boolean.or("false"),
         /// `shadow` rejects nothing, and reports the requests that `enforce` would have rejected.
-        mode: Mode = Words(&[("enforce", Mode::Enforce), ("shadow", Mode::Shadow)]).or("enforce").since(4),
+        mode: Mode = Words(&[("enforce", Mode::Enforce), ("shadow", Mode::Shadow)]).or("enforce"),
         /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can
         /// be spent again (`forgive`). It is never billed. `forgive` also releases the reservations of a node
         /// that has been unreachable for one to two minutes. Requires a `period`.
         on_crash: Option<OnCrash> = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)])
-            .optional("`forgive` with `period: never` per tenant, client or claim, otherwise `deduct`")
-            .since(4),
+            .optional("`forgive` with `period: never` per tenant, client or claim, otherwise `deduct`"),
         /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then
         /// be used, and the cluster exceeds it by at most one request. With `none`, the whole reservation
         /// must fit. Requires a `period`.
         overdraft: Overdraft =
-            Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none").since(9),
+            Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none"),
         /// The number of past periods whose usage is kept. Requires a `period`.
-        keep_periods: u32 = Number(1..=400).or("1").since(4),
+        keep_periods: u32 = Number(1..=400).or("1"),
         /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent.
         /// Requires a `period`.
-        notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none").since(4),
+        notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none"),
         /// Sends a webhook for each usage row that becomes final. Requires a `period`.
-        notify_final: bool = Boolean.or("false").since(6),
+        notify_final: bool = Boolean.or("false"),
         /// A quota with `period: never` and the same key and unit, which pays for what exceeds this one.
         /// Requires a `period`.
-        overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected").since(6),
+        overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected"),
         /// When the `overflow` credit pays under a soft limit. With `included`, a key spends its included
         /// amount, then its credit, and only then has overage. With `overage`, the credit pays only beyond
         /// `up_to`.
         overflow_after: Option<OverflowAfter> =
             Words(&[("included", OverflowAfter::Included), ("overage", OverflowAfter::Overage)])
-                .optional("`overage`")
-                .since(9),
+                .optional("`overage`"),
         /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant
         /// records.
         renamed_from: Option<QuotaName> =
-            name(QuotaName::parse).optional("a new name starts a new quota").since(6),
+            name(QuotaName::parse).optional("a new name starts a new quota"),
         /// How long a request may wait for tokens, amounts or slots that another node or request holds. More
         /// than 10s requires a `period`, and serves the waiting requests of all nodes in order of arrival.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Quota::QUEUE_WAIT_MAX)
@@ -397,7 +395,7 @@ section! {
         limits: BTreeMap<QuotaName, LimitValue> =
             map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
         /// The models that its tenants may call on metered routes.
-        models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all").since(4),
+        models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all"),
     }
 }
 
@@ -416,7 +414,7 @@ section! {
         /// `period: month` or `year` start on that day, or on the last day of a shorter month. A date means
         /// midnight in the quota's time zone. A time such as `2026-01-31T14:30Z` recurs in UTC.
         billing_anchor: Option<BillingAnchor> =
-            text(BillingAnchor::parse).optional("months start on the 1st").since(4),
+            text(BillingAnchor::parse).optional("months start on the 1st"),
     }
 }
 

@@ -19,7 +19,7 @@ section! {
         enabled: bool = Boolean.or("true"),
         /// The content codings to offer. If a client accepts several equally, the first is used.
         codings: Vec<Coding> =
-            texts(Words(&Coding::WORDS), 3).at_least(1, "at least one coding").or_empty("`gzip`").since(7),
+            texts(Words(&Coding::WORDS), 3).at_least(1, "at least one coding").or_empty("`gzip`"),
         /// The compression level, from 1 (fastest) to 9 (smallest).
         level: u32 = Number(1..=9).or("1"),
         /// Responses with a smaller `Content-Length` are not compressed.
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_need_protocol_4_at_the_top_level_and_on_a_route() {
+    fn the_keys_are_valid_at_the_top_level_and_on_a_route() {
         for (key, value) in [
             ("compression", "{}"),
             ("rate_limit_headers", "{}"),
@@ -226,8 +226,7 @@ mod tests {
                 format!("{{upstreams: {{}}, routes: [], {key}: {value}}}"),
                 format!("{{upstreams: {{}}, routes: [{{{route}, {key}: {value}}}]}}"),
             ] {
-                let configuration = gateway::parse(&text).expect("valid").value;
-                assert_eq!(configuration.keys_newer_than(3), [key], "{text}");
+                assert!(gateway::parse(&text).is_ok(), "{text}");
             }
         }
     }

@@ -48,7 +48,7 @@ section! {
         /// The defaults for the keys that the route and its upstream leave out. `transparent` keeps the
         /// client's `Host`, allows upgrades and unusual path forms, has no body limit, has timeouts of 1 h,
         /// does not retry after a response, and lifts `connections_max`.
-        profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
+        profile: Profile = Words(&Profile::WORDS).or("strict"),
         /// Path forms and header names that the strict profile rejects or drops: `%2F`, `%2E`, `%5C`, encoded
         /// control characters, `//`, and `_` in header names. In both profiles, `other-case` and
         /// `trailing-slash` allow a path that differs only in that way from a path of a better protected
@@ -60,40 +60,40 @@ section! {
         /// Authentication and authorization. `public` requires no credential.
         access: Access = AccessKind.required(),
         /// IP allow and deny lists, in addition to the top-level ones.
-        ip_restriction: Option<IpRestriction> = section().optional("none").since(4),
+        ip_restriction: Option<IpRestriction> = section().optional("none"),
         /// The largest request body. It replaces the node's limit, and may be higher or lower.
         body_bytes_max: Option<u64> =
-            Size(0..=1 << 40).optional("`limits.body_bytes_max` of the node").since(4),
+            Size(0..=1 << 40).optional("`limits.body_bytes_max` of the node"),
         /// Whether to read the whole request body, up to 64 MiB, before contacting the upstream, which then
         /// receives it with a `Content-Length`. Larger bodies and gRPC calls are streamed.
-        request_buffering: bool = Boolean.or("false").since(9),
+        request_buffering: bool = Boolean.or("false"),
         /// Whether to translate the gRPC-Web calls of browsers to gRPC. All upstreams of the route need
         /// `protocol: http2`.
-        grpc_web: bool = Boolean.or("false").since(10),
+        grpc_web: bool = Boolean.or("false"),
         /// Forward auth (external authorization): a service that allows or denies each request, after
         /// `access`.
         #[serde(rename = "permission")]
-        forward_auth alias "permission": Option<Box<ForwardAuth>> = section().boxed().optional("none"),
+        forward_auth: Option<Box<ForwardAuth>> = section().boxed().optional("none"),
         /// Validates requests against an OpenAPI contract, after authentication.
-        contract: Option<Box<RouteContract>> = route_contract().boxed().optional("none").since(4),
+        contract: Option<Box<RouteContract>> = route_contract().boxed().optional("none"),
         /// Access rules by name, as CEL expressions about the request and its caller. Unless all are `true`,
         /// the response is 403, or the rule's own.
-        require: Rules = rules().or_empty("none").since(10),
+        require: Rules = rules().or_empty("none"),
         /// Strings and numbers by name, as CEL expressions. They are for the `key`, `cost` or class of a
         /// quota, and for header and rewrite templates. If one cannot be computed, the response is 400, or 502
         /// if it reads the upstream's response.
-        values: NamedExpressions = named_expressions().or_empty("none").since(10),
+        values: NamedExpressions = named_expressions().or_empty("none"),
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         #[serde(with = "charges::stored")]
         charges as "quotas": Vec<Charge> = Charges.or_empty("none").always_stored(),
         /// Measures the tokens or the money that each request costs, for the route's quotas with such a
         /// `unit`.
-        meter: Option<Box<Meter>> = section().boxed().optional("none").since(4),
+        meter: Option<Box<Meter>> = section().boxed().optional("none"),
         /// Response statuses for which calendar quotas, late costs and metered costs are refunded. Unless the
         /// list is empty, a late cost is also refunded if a 3xx or 4xx response does not report it.
         refund_on: Option<Vec<StatusPattern>> =
-            texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
+            texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`"),
         /// What happens if the client disconnects, or its deadline expires, before the cost is known.
         /// `finish` reads on until a late or metered cost is reported, and checks whether a silent endpoint
         /// hangs before it bills a fixed cost. `cancel` cancels the upstream request at once, and the
@@ -101,20 +101,18 @@ section! {
         /// also waits for the response to a write or a gRPC call, so that its purge is not lost.
         on_disconnect: OnDisconnect =
             Words(&[("finish", OnDisconnect::Finish), ("cancel", OnDisconnect::Cancel)])
-                .or("finish")
-                .since(4),
+                .or("finish"),
         /// Timeout from the request headers to the response headers. Overrides the upstream's
         /// `response_timeout`.
         timeout: Option<Duration> = timeout().optional("`response_timeout` of the upstream").always_stored(),
         /// Like `timeout`, but until the end of the response body. It does not close WebSockets.
         total_timeout: Option<Duration> =
-            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("none").since(8),
+            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("none"),
         /// How long a response body, a gRPC stream or a WebSocket may be idle. Overrides the upstream's
         /// `body_idle_timeout` and `tunnel_idle_timeout`.
         stream_idle_timeout: Option<Duration> =
             DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
-                .optional("the timeouts of the upstream")
-                .since(4),
+                .optional("the timeouts of the upstream"),
         /// Whether a request may be retried after an endpoint has received it, whatever its method (a search
         /// by POST, for example). Applies to bodies of up to 64 KiB.
         idempotent: bool = Boolean.or("false"),
@@ -131,11 +129,11 @@ section! {
         hedge_after: Option<Duration> = timeout().optional("never"),
         /// Serves repeated requests from each node's memory. A hit is still authenticated, limited and
         /// billed.
-        cache: Option<Box<Cache>> = section().boxed().optional("none").since(11),
+        cache: Option<Box<Cache>> = section().boxed().optional("none"),
         /// If every endpoint fails or returns 5xx, a GET receives the last successful response that this node
         /// cached, up to this age.
         #[serde(rename = "last_good_for")]
-        stale_if_error alias "last_good_for": Option<Duration> =
+        stale_if_error: Option<Duration> =
             DurationIn(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).optional("never"),
         /// A static response for when no endpoint responds.
         fallback: Option<Box<Respond>> = section().boxed().optional("an error response"),
@@ -145,19 +143,19 @@ section! {
         rewrite: Option<Box<Rewrite>> = section().boxed().optional("none"),
         /// Whether a `Location`, `Content-Location` or `Refresh` that names the endpoint is rewritten to
         /// point to the gateway.
-        rewrite_location: bool = Boolean.or("true").since(4),
+        rewrite_location: bool = Boolean.or("true"),
         /// Whether the prefix that `strip_prefix` or `rewrite.prefix` removes is restored in a `Location`,
         /// `Content-Location` or `Refresh` that is a path, or a URL of the requested host.
-        restore_prefix: bool = Boolean.or("false").since(11),
+        restore_prefix: bool = Boolean.or("false"),
         /// Rewrites the `Path` and `Domain` of the upstream's cookies, and adds `Secure`.
-        rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none").since(7),
+        rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none"),
         /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the
         /// gateway's.
-        keep_request_id: bool = Boolean.or("false").since(7),
+        keep_request_id: bool = Boolean.or("false"),
         /// The keys of `route_defaults` that this route does not inherit. `accept` and `upgrades` are then
         /// not taken from the profile either.
         ignore_defaults: Vec<DefaultKey> =
-            texts(Words(&DefaultKey::WORDS), DefaultKey::WORDS.len()).or_empty("none").since(7),
+            texts(Words(&DefaultKey::WORDS), DefaultKey::WORDS.len()).or_empty("none"),
         /// Protocols that clients may upgrade to, such as `websocket`.
         upgrades: Vec<String> = texts(text(parse_protocol), 8).or_empty("none"),
         /// Request and response headers to remove, set or add.
@@ -166,14 +164,14 @@ section! {
         cors: Option<Box<Cors>> = section().boxed().optional("none"),
         /// Response compression.
         compression: Option<Box<Compression>> =
-            section().boxed().optional("the top-level `compression`").since(4),
+            section().boxed().optional("the top-level `compression`"),
         /// Which rate limit headers responses carry.
         rate_limit_headers: Option<RateLimitHeaders> =
-            section().optional("the top-level `rate_limit_headers`").since(4),
+            section().optional("the top-level `rate_limit_headers`"),
         /// Custom bodies for the gateway's own errors. The first match applies, and the top-level
         /// `error_responses` are tried next.
         error_responses: Vec<ErrorResponse> =
-            list(section(), ErrorResponse::LIST_MAX).or_empty("none").since(4),
+            list(section(), ErrorResponse::LIST_MAX).or_empty("none"),
         /// Request mirroring (traffic shadowing) to another upstream.
         mirror: Option<Mirror> = section().optional("none"),
         /// The API version that the route serves, with its deprecation and sunset dates.
@@ -181,9 +179,9 @@ section! {
         /// Service level objectives. An alert fires when the error budget burns too fast; see `alerts` in the
         /// node file.
         #[serde(rename = "objectives")]
-        slo alias "objectives": Option<Objectives> = section().optional("none").since(3),
+        slo: Option<Objectives> = section().optional("none"),
         /// `false` leaves the route's requests out of the access log, unless they fail or are billed.
-        access_log: bool = Boolean.or("true").since(11),
+        access_log: bool = Boolean.or("true"),
         /// Feature flags to evaluate. The enabled ones are sent upstream in the `quorumgate-flags` header.
         flags: Vec<FlagName> = texts(name(FlagName::parse), 16).or_empty("none"),
     }

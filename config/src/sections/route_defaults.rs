@@ -25,17 +25,17 @@ section! {
     stored pub struct RouteDefaults {
         /// The profile of routes that name none. The other keys of this section take precedence over any
         /// profile.
-        profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
+        profile: Profile = Words(&Profile::WORDS).or("strict"),
         /// Path forms and header names that are otherwise rejected or dropped.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
         /// The largest request body.
         body_bytes_max: Option<u64> = Size(0..=1 << 40).optional("none"),
         /// Whether to read the whole request body before contacting the upstream.
-        request_buffering: bool = Boolean.or("false").since(9),
+        request_buffering: bool = Boolean.or("false"),
         /// Access rules, in addition to those of each route. A route's rule replaces one of the same name.
-        require: Rules = rules().or_empty("none").since(10),
+        require: Rules = rules().or_empty("none"),
         /// Values, in addition to those of each route. A route's value replaces one of the same name.
-        values: NamedExpressions = named_expressions().or_empty("none").since(10),
+        values: NamedExpressions = named_expressions().or_empty("none"),
         /// The quotas of routes that list none.
         #[serde(with = "charges::stored")]
         charges as "quotas": Vec<Charge> = Charges.or_empty("none"),

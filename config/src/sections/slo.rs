@@ -22,9 +22,9 @@ section! {
     /// A latency SLO.
     stored pub struct LatencyObjective {
         /// Time from the arrival of a request to its response headers.
-        within as "threshold" alias "within": Duration = timeout().required(),
+        within as "threshold": Duration = timeout().required(),
         /// Target percentage of responses within `threshold`.
-        share as "target" alias "share": Percentage = text(parse_target).required(),
+        share as "target": Percentage = text(parse_target).required(),
     }
 }
 

@@ -33,11 +33,11 @@ section! {
         /// Other contracts that its routes may validate against.
         contracts: Vec<ContractName> = texts(name(ContractName::parse), 256).or_empty("only its own"),
         /// Headers whose edits in `route_defaults` its routes may ignore or override.
-        headers: Vec<String> = texts(text(parse_header_name), 256).or_empty("none").since(9),
+        headers: Vec<String> = texts(text(parse_header_name), 256).or_empty("none"),
         /// Rules of `route_defaults.require` that its routes may ignore or replace.
-        require: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none").since(10),
+        require: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none"),
         /// Values of `route_defaults` and of its quotas that the team's routes may define themselves.
-        values: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none").since(10),
+        values: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none"),
         /// Hosts on which the team may take over the paths below `/TEAM` from a broader route that names the
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),

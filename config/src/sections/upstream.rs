@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 pub use self::credential::UpstreamCredential;
 pub(crate) use self::endpoint_source::check_endpoint_sources;
 use self::endpoint_source::{alternative, parse_address};
-pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
 pub use self::sticky_cookie::{SameSite, StickyCookie};
 pub use self::tls::{ClientFiles, UpstreamTls};
@@ -42,28 +41,28 @@ section! {
             alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
         /// The name of an endpoint set, whose addresses change without a revision.
         endpoint_set: Option<EndpointSetName> =
-            alternative(name(EndpointSetName::parse).optional("").since(8)),
+            alternative(name(EndpointSetName::parse).optional("")),
         /// An address such as `10.96.0.7:80` that replaces the endpoint set while a node has no quorum,
         /// because the set cannot change then. Requires `endpoint_set`.
         quorum_loss_endpoint: Option<SocketAddr> =
-            text(parse_address).optional("the set's last addresses").since(9),
+            text(parse_address).optional("the set's last addresses"),
         /// The load balancing algorithm.
         balance: Balance = balance().or("least-requests"),
         /// Consistent hashing with bounded loads: the maximum load of an endpoint, in percent of the average.
         /// Excess requests and retries go to other endpoints, so it suits caches but not sessions. Requires
         /// `balance.hash`.
         hash_balance_factor: Option<u32> =
-            Number(101..=10_000).optional("none; a key stays with its endpoint").since(4),
+            Number(101..=10_000).optional("none; a key stays with its endpoint"),
         /// Cookie affinity (sticky sessions). `balance` chooses the first endpoint, and cannot be `hash`.
         sticky_cookie: Option<Box<StickyCookie>> =
-            section::<StickyCookie>().boxed().optional("none").since(9),
+            section::<StickyCookie>().boxed().optional("none"),
         /// How often host names are resolved again.
-        resolve_every as "dns_refresh_interval" alias "resolve_every": Duration =
+        resolve_every as "dns_refresh_interval": Duration =
             DurationIn(POLL_INTERVALS).or("5s"),
         /// Maximum retries of a retryable request, on other endpoints.
         retries_max: u32 = Number(0..=5).or("2"),
         /// Maximum retries as a percentage of requests.
-        retries_share as "retry_budget" alias "retries_share": Percentage = text(Percentage::parse).or("20%"),
+        retries_share as "retry_budget": Percentage = text(Percentage::parse).or("20%"),
         /// Outlier detection: consecutive failures (5xx, timeouts, broken connections) after which an
         /// endpoint is ejected. `0` disables it. With session affinity, the failures must affect three
         /// visitors, unless this is below the default.
@@ -99,7 +98,7 @@ section! {
         /// Maximum WebSockets, streamed HTTP/1.1 responses and connections of TCP routes per data-plane thread,
         /// in addition to `connections_max`. One tenant gets at most half. With `0`, which needs HTTP, they
         /// count against `connections_max`.
-        long_lived_max: u32 = Number(0..=1_000_000).or("20000").since(4),
+        long_lived_max: u32 = Number(0..=1_000_000).or("20000"),
         /// A header that gives the upstream the remaining timeout in milliseconds. `grpc-timeout` uses gRPC's
         /// format.
         deadline_header: Option<String> = text(parse_header_name).optional("none"),
@@ -109,27 +108,27 @@ section! {
             Words(&[("http1", Protocol::Http1), ("http2", Protocol::Http2), ("tcp", Protocol::Tcp)]).or("http1"),
         /// Whether each connection begins with a PROXY protocol header of version 2, which has the client's
         /// address. Health checks send one too. Requires `protocol: tcp`.
-        proxy_protocol: bool = Boolean.or("false").since(11),
+        proxy_protocol: bool = Boolean.or("false"),
         /// Maximum concurrent streams per connection, or the upstream's own limit if that is lower. Requires
         /// `protocol: http2`.
         streams_max: u32 = Number(1..=1_000).or("100"),
         /// An HTTP/2 connection with open streams is pinged after this long without a frame. By default, gRPC
         /// servers close connections that ping more often than every 5 min.
-        ping_interval: Duration = DurationIn(POLL_INTERVALS).or("5m").since(4),
+        ping_interval: Duration = DurationIn(POLL_INTERVALS).or("5m"),
         /// An HTTP/2 connection is closed if a ping is not acknowledged within this time.
-        ping_timeout: Duration = timeout().or("20s").since(4),
+        ping_timeout: Duration = timeout().or("20s"),
         /// Whether to forward the client's `Host` instead of the endpoint's. A route's `rewrite.host` takes
         /// precedence.
         preserve_host: bool = Boolean.or("false"),
         /// The keys that keep their strict default on transparent routes. Spelling out a default, as in
         /// `preserve_host: false`, adds its key here.
         ignore_profile: Vec<ProfileKey> =
-            texts(Words(&ProfileKey::WORDS), ProfileKey::WORDS.len()).or_empty("none").since(9),
+            texts(Words(&ProfileKey::WORDS), ProfileKey::WORDS.len()).or_empty("none"),
         /// Maximum number of headers in an HTTP/1.1 response. With more, the client gets 502. A higher limit
         /// costs CPU time for every response.
         response_headers_max: u32 = Number(1..=1_000).or("160"),
         /// An API key that the gateway sends with each request, in place of the client's credential.
-        credential: Option<UpstreamCredential> = section().optional("none").since(4),
+        credential: Option<UpstreamCredential> = section().optional("none"),
         /// TLS settings for `https` endpoints.
         tls: Option<UpstreamTls> =
             section::<UpstreamTls>().optional("`https` endpoints are verified against the system CA bundle"),
@@ -142,9 +141,9 @@ section! {
         /// The path to GET.
         path: Option<String> = text(parse_target).optional("only checks that a connection opens"),
         /// The `Host` header of the check. It does not change the TLS server name.
-        host: Option<String> = text(parse_host_header).optional("the endpoint's").since(4),
+        host: Option<String> = text(parse_host_header).optional("the endpoint's"),
         /// The port to check, with the upstream's `protocol` and `tls`.
-        port: Option<u16> = Number(1..=65_535).optional("the endpoint's").since(4),
+        port: Option<u16> = Number(1..=65_535).optional("the endpoint's"),
         /// The expected status.
         status: Option<u16> = Number(200..=599).optional("any 2xx"),
         /// A string that the first 64 KiB of the response body must contain.
@@ -284,7 +283,7 @@ section! {
         /// Relative load balancing weight.
         weight: u32 = Number(1..=1_000).or("1"),
         /// Whether the endpoint receives requests only while no other endpoint is available.
-        standby as "backup" alias "standby": bool = Boolean.or("false"),
+        backup: bool = Boolean.or("false"),
         /// The endpoint's availability zone. With `balance: least-requests`, nodes in other zones send it
         /// fewer requests.
         zone: Option<String> = any_text().optional("none"),
@@ -293,9 +292,9 @@ section! {
 
 /// `http://10.0.0.1:8080`, or `{url: …, weight: 3}`.
 fn endpoint() -> impl Kind<Value = Endpoint> {
-    let long = section::<LongEndpoint>().then(|LongEndpoint { url, weight, standby, zone }| Endpoint {
+    let long = section::<LongEndpoint>().then(|LongEndpoint { url, weight, backup, zone }| Endpoint {
         weight,
-        is_standby: standby,
+        is_standby: backup,
         zone,
         ..url
     });
@@ -456,16 +455,13 @@ mod tests {
 
     #[test]
     fn a_balance_factor_needs_hashing_and_a_check_host_needs_a_request() {
-        let parse = |keys: &str| {
+        let is_valid = |keys: &str| {
             let text = format!("upstreams: {{a: {{endpoints: \"http://a\", {keys}}}}}\nroutes: []");
-            crate::gateway::parse(&text).ok().map(|checked| checked.value.keys_newer_than(3))
+            crate::gateway::parse(&text).is_ok()
         };
-        assert_eq!(
-            parse("balance: {hash: client}, hash_balance_factor: 125"),
-            Some(vec!["hash_balance_factor"])
-        );
-        assert_eq!(parse("hash_balance_factor: 125"), None);
-        assert_eq!(parse("health_check: {path: /up, host: a.example, port: 81}"), Some(vec!["host", "port"]));
-        assert_eq!(parse("health_check: {host: a.example}"), None);
+        assert!(is_valid("balance: {hash: client}, hash_balance_factor: 125"));
+        assert!(!is_valid("hash_balance_factor: 125"));
+        assert!(is_valid("health_check: {path: /up, host: a.example, port: 81}"));
+        assert!(!is_valid("health_check: {host: a.example}"));
     }
 }

@@ -148,7 +148,7 @@ fn read_tenant(
         row.into_iter().enumerate().filter(|(_, cell)| !cell.text.is_empty())
     {
         match columns.get(index) {
-            Some(Column::Tenant) => id = Some(Key { position, text }),
+            Some(Column::Tenant) => id = Some(Key { position, text, span: 0..0 }),
             Some(Column::Plan) => settings.push(entry("plan", Node::new(position, Value::Text(text)))),
             Some(Column::BillingAnchor) => {
                 settings.push(entry("billing_anchor", Node::new(position, Value::Text(text))))
@@ -218,7 +218,7 @@ fn standard_column(name: &str) -> Option<Column> {
 }
 
 fn entry(key: &str, node: Node) -> (Key, Node) {
-    (Key { position: node.position, text: key.to_owned() }, node)
+    (Key { position: node.position, text: key.to_owned(), span: 0..0 }, node)
 }
 
 fn warn(diagnostics: &mut Vec<Diagnostic>, position: Position, sentence: String, help: &str) {

@@ -169,8 +169,7 @@ impl TenantId {
         Err(BadName { found: text.to_owned(), expected })
     }
 
-    /// Whether it has more than visible ASCII. A node of an earlier protocol cannot decode a message with
-    /// such an ID.
+    /// Whether it has more than visible ASCII.
     pub fn is_extended(&self) -> bool {
         !self.0.bytes().all(|byte| byte.is_ascii_graphic())
     }

@@ -23,17 +23,17 @@ section! {
         /// The price of output tokens, reasoning included. Required unless `max_output_tokens` is 0.
         output: Option<Decimal> = DecimalNumber.optional("none"),
         /// The price of writes to Anthropic's one-hour cache.
-        cache_write_1h: Option<Decimal> = DecimalNumber.optional("twice `input`").since(7),
+        cache_write_1h: Option<Decimal> = DecimalNumber.optional("twice `input`"),
         /// The price of writes to OpenAI's 12-hour cache.
-        cache_write_12h: Option<Decimal> = DecimalNumber.optional("rejected").since(7),
+        cache_write_12h: Option<Decimal> = DecimalNumber.optional("rejected"),
         /// The price of audio in the input.
-        audio_input: Option<Decimal> = DecimalNumber.optional("rejected").since(7),
+        audio_input: Option<Decimal> = DecimalNumber.optional("rejected"),
         /// The price of generated audio.
-        audio_output: Option<Decimal> = DecimalNumber.optional("rejected").since(7),
+        audio_output: Option<Decimal> = DecimalNumber.optional("rejected"),
         /// The price of images in the input.
-        image_input: Option<Decimal> = DecimalNumber.optional("`input`").since(7),
+        image_input: Option<Decimal> = DecimalNumber.optional("`input`"),
         /// The price of generated images.
-        image_output: Option<Decimal> = DecimalNumber.optional("rejected").since(7),
+        image_output: Option<Decimal> = DecimalNumber.optional("rejected"),
     }
 }
 

@@ -25,10 +25,10 @@ pub struct BadUnit {
 
 const DURATION_RULE: &str = "a duration such as 250ms, 10s, 5m, 1h or 1d";
 const SIZE_RULE: &str = "a size such as 16KiB, 1MiB, 1GiB or a number of bytes";
-pub(crate) const RATE_RULE: &str = "a rate such as 100/s, 5/min, 1/h, 3/30s or `5 per 1min`";
+const RATE_RULE: &str = "a rate such as 100/s, 5/min, 1/h, 3/30s or `5 per 1min`";
 const INSTANT_RULE: &str = "a date such as 2026-12-31, or with a time as in 2026-12-31T12:00:00Z";
-pub(crate) const PART_RULE: &str = "a percentage such as 10%, 0.5% or 100%, with at most four decimal places";
-pub(crate) const AT_MOST_RULE: &str = "a bound such as `10 in any 1h`";
+const PART_RULE: &str = "a percentage such as 10%, 0.5% or 100%, with at most four decimal places";
+const AT_MOST_RULE: &str = "a bound such as `10 in any 1h`";
 
 const MS_NS: u64 = 1_000_000;
 const SECOND_NS: u64 = 1_000_000_000;

@@ -56,7 +56,7 @@ tenants:
   none: {}
 
 flags:
-  every: {tenants: [b, a], share: 0.5%, header: x-beta}
+  every: {tenants: [b, a], percentage: 0.5%, header: x-beta}
   nobody: {}
   one: {tenants: a}
 
@@ -83,7 +83,7 @@ routes:
     headers:
       request: {remove: [authorization], set: {x-b: "1", x-a: "2"}, add: {x-c: ""}}
       response: {remove: server, add: {vary: x-branch}}
-    mirror: {upstream: shadow, share: 10%, body_bytes_max: 1KiB, timeout: 2s}
+    mirror: {upstream: shadow, percentage: 10%, body_bytes_max: 1KiB, timeout: 2s}
     lifecycle:
       version: v1
       deprecated: 2026-01-01
@@ -94,7 +94,7 @@ routes:
   - {name: exact, match: {path: {exact: /b}}, access: public, upstream: plain, quotas: [per-address]}
   - {name: prefix, match: {path: {prefix: /}}, access: public, upstream: plain, rewrite: {path: /x}}
   - {name: template, match: {path: {template: "/u/{a}/{b}/{c*}"}}, access: public, upstream: plain, rewrite: {template: "/{b}/{a}/{c*}"}}
-  - {name: regex, match: {path: {regex: "/v[0-9]+/%41.*"}}, access: public, upstream: plain, mirror: {upstream: shadow, share: 100%}}
+  - {name: regex, match: {path: {regex: "/v[0-9]+/%41.*"}}, access: public, upstream: plain, mirror: {upstream: shadow, percentage: 100%}}
   - name: split
     match: {path: /split}
     access: {issuers: shared}
@@ -118,7 +118,7 @@ routes:
   - name: part-by-claim
     match: {path: /part/claim}
     access: {issuers: shared}
-    partition: {by: {claim: region}, upstreams: {eu: full}, otherwise: plain}
+    partition: {by: {claim: region}, upstreams: {eu: full}, default: plain}
   - name: part-by-header
     match: {path: /part/header}
     access: public

@@ -8,7 +8,7 @@ cluster:
   peers: {node-2: "node-2.internal:7101", node-3: "node-3.internal:7101"}
   bootstrap: node-1
   tls: {ca: pki/ca.pem, certificate: pki/node-1.pem, key: pki/node-1.key}
-  protocol_max: 3 # only to keep a downgrade possible after an upgrade
+  protocol_max: 11 # only to keep a downgrade possible after an upgrade
 http: {listen: "0.0.0.0:8101", workers: 4, trusted_proxies: [10.0.0.0/8], trusted_headers: [x-forwarded-for], proxy_protocol: {from: [10.0.1.0/24]}}
 https:
   listen: 0.0.0.0:8443

@@ -13,14 +13,14 @@ section! {
         /// Maximum concurrent client connections.
         connections_max: u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum size of the request line and headers. Larger requests get 431.
-        head_bytes_max as "header_bytes_max" alias "head_bytes_max": usize =
+        head_bytes_max as "header_bytes_max": usize =
             Size(8 << 10..=1 << 20).or("16KiB"),
         /// Maximum number of request headers. Requests with more get 431.
         headers_max: usize = Number(1..=1_000).or("100"),
         /// Maximum request body size. Larger requests get 413.
         body_bytes_max: u64 = Size(0..=1 << 40).or("16MiB"),
         /// Timeout for receiving the request line and headers.
-        head_timeout as "header_timeout" alias "head_timeout": Duration = timeout().or("10s"),
+        head_timeout as "header_timeout": Duration = timeout().or("10s"),
         /// How long a client may stall while sending a request body or reading a response body.
         body_idle_timeout: Duration = timeout().or("30s"),
         /// Minimum average rate, in bytes per second, at which a client must send request bodies and read
@@ -42,10 +42,10 @@ section! {
         /// How long in-flight requests may take to finish after `drain_delay`.
         drain_timeout: Duration = timeout().or("30s"),
         /// Maximum requests waiting for quota tokens.
-        waiters_max as "quota_waiters_max" alias "waiters_max": u32 = Number(1..=1_000_000).or("10000"),
+        waiters_max as "quota_waiters_max": u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum quota keys (tenants, clients or addresses) that the node tracks, across all quotas.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
-        keys_max as "quota_keys_max" alias "keys_max": u32 = Number(1..=100_000_000).or("1000000"),
+        keys_max as "quota_keys_max": u32 = Number(1..=100_000_000).or("1000000"),
         /// Maximum verified tokens in the authentication cache.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
         tokens_cached_max: u32 = Number(1..=10_000_000).or("100000"),
@@ -53,7 +53,7 @@ section! {
         mirrors_max: u32 = Number(1..=100_000).or("64"),
         /// Size of the response cache, for routes with `cache` or `stale_if_error`.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
-        cache_bytes_max alias "stale_cache_bytes_max" alias "last_good_bytes_max": usize =
+        cache_bytes_max: usize =
             Size(0..=1 << 40).or("64MiB"),
         /// Maximum request records kept for `quorumgate explain`. `0` disables them.
         /// The default shrinks in proportion to a memory limit below 1 GiB.

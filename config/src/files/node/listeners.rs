@@ -75,7 +75,7 @@ section! {
         certificates: Vec<CertificateFiles> =
             list(section(), 1_000).or_empty("only the certificates that the cluster stores"),
         /// Whether to reject a handshake whose SNI matches no certificate.
-        strict as "strict_sni" alias "strict": bool = Boolean.or("false"),
+        strict as "strict_sni": bool = Boolean.or("false"),
         /// PEM file of the CAs that verify client certificates (mTLS).
         client_ca: Option<PathBuf> = FilePath.optional("client certificates are not requested"),
         /// Whether a client certificate is required. With `optional`, clients without one are served; an

@@ -104,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn written_limits_are_kept_even_if_they_equal_the_default_or_use_an_alias() {
-        let written = "limits: {keys_max: 1000000, tokens_cached_max: 100000, \
-                       records_max: 30000, last_good_bytes_max: 64MiB}";
+    fn written_limits_are_kept_even_if_they_equal_the_default() {
+        let written = "limits: {quota_keys_max: 1000000, tokens_cached_max: 100000, \
+                       records_max: 30000, cache_bytes_max: 64MiB}";
         assert_eq!(limits(Some(256 << 20), written), Limits::default());
     }
 }

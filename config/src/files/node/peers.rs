@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ section! {
         election_timeout: Duration = DurationIn(Duration::from_secs(1)..=Duration::from_secs(10)).or("1s"),
         /// The highest cluster protocol version that this node uses. Set it during an upgrade to keep a
         /// downgrade possible.
-        protocol_max: Option<u16> = Number(1..=1_000).optional("the highest that this release supports"),
+        protocol_max: Option<u16> = ProtocolMax.optional("the highest that this release supports"),
     }
 }
 
@@ -65,6 +66,34 @@ section! {
     }
 }
 
+/// The value of `protocol_max`.
+struct ProtocolMax;
+
+impl ProtocolMax {
+    /// From the oldest protocol at which a node runs.
+    const RANGE: RangeInclusive<u16> = 11..=1_000;
+}
+
+impl Kind for ProtocolMax {
+    type Value = u16;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<u16> {
+        let oldest = *Self::RANGE.start();
+        if value.integer(&mut Diagnostics::default(), 1..=oldest - 1).is_some() {
+            let expected = format!("{oldest} or higher, because this release runs no older cluster protocol");
+            let help = "remove `protocol_max`, and either stop all nodes and upgrade them together, or first \
+                        upgrade to 0.6.0 and let the cluster switch to its protocol";
+            value.report(diagnostics, expected).help = Some(help.to_owned());
+            return None;
+        }
+        value.integer(diagnostics, Self::RANGE)
+    }
+
+    fn shape(&self) -> Shape {
+        Number(Self::RANGE).shape()
+    }
+}
+
 /// The key `advertise`. Without it, other nodes connect to the address in `listen`.
 struct Advertise;
 
@@ -73,13 +102,7 @@ impl Source for Advertise {
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
         let shape = text(parse_host_port).shape();
-        vec![Key {
-            name,
-            aliases: &[],
-            about,
-            presence: Presence::Optional("the address in `listen`"),
-            shape,
-        }]
+        vec![Key { name, about, presence: Presence::Optional("the address in `listen`"), shape }]
     }
 
     fn read(&self, name: &'static str, fields: &Fields<'_>, diagnostics: &mut Diagnostics) -> Option<String> {
@@ -106,7 +129,7 @@ impl Source for TlsOrPlaintext {
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
         let plaintext =
             "Disables TLS between nodes, which must then use loopback addresses. For local testing.";
-        let key = |name, about, presence, shape| Key { name, aliases: &[], about, presence, shape };
+        let key = |name, about, presence, shape| Key { name, about, presence, shape };
         vec![
             key(name, about, Presence::Optional("none"), section::<TlsFiles>().shape()),
             key("plaintext", plaintext, Presence::Default("false"), Shape::Boolean),

@@ -86,7 +86,7 @@ section! {
         headers: Vec<String> = texts(text(parse_logged_header), 16).or_empty("none"),
         /// Percentage of requests with a status below 400 that are logged. All other requests are always
         /// logged.
-        share as "sample_rate" alias "share": Percentage = text(Percentage::parse).or("100%"),
+        share as "sample_rate": Percentage = text(Percentage::parse).or("100%"),
     }
 }
 
@@ -119,6 +119,6 @@ section! {
         credentials: Option<Credentials> = credentials().optional("none"),
         /// Percentage of requests that are traced. If a client sends `traceparent`, its sampling flag
         /// decides.
-        share as "sample_rate" alias "share": Percentage = text(Percentage::parse).or("1%"),
+        share as "sample_rate": Percentage = text(Percentage::parse).or("1%"),
     }
 }

@@ -16,13 +16,13 @@ section! {
         url: WebUrl = text(WebUrl::parse).required(),
         /// The payload format: quorumgate's JSON, a Slack message, or the Alertmanager API
         /// (`/api/v2/alerts`).
-        form as "format" alias "form": AlertFormat = Words(&[
+        form as "format": AlertFormat = Words(&[
             ("json", AlertFormat::Json),
             ("slack", AlertFormat::Slack),
             ("alertmanager", AlertFormat::Alertmanager),
         ]).or("json"),
         /// Minimum severity to send.
-        at_least as "min_severity" alias "at_least": Severity = Words(&[
+        at_least as "min_severity": Severity = Words(&[
             ("info", Severity::Info),
             ("warning", Severity::Warning),
             ("critical", Severity::Critical),

@@ -1,15 +1,14 @@
 //! Overlays: documents that override the ones before them, for the differences between environments.
 //!
 //! A base and its overlays form one source, so that diagnostics point into the right file and a revision
-//! keeps all comments. The document `--- {$overlay: "NAME"}` starts each overlay. Versions without overlays
-//! reject it as an unknown key.
+//! keeps all comments. The document `--- {$overlay: "NAME"}` starts each overlay.
 
 use std::collections::BTreeMap;
 
 use super::{Key, Node, Value, quote};
 use crate::diagnostic::Diagnostic;
 
-pub(crate) const MARKER: &str = "$overlay";
+const MARKER: &str = "$overlay";
 /// In a route of an overlay: removes the route of that name.
 const REMOVE: &str = "$remove";
 

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::num::IntErrorKind;
+use std::ops::Range;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Span};
 
@@ -18,8 +19,12 @@ pub struct Standardized<'t> {
 }
 
 impl Standardized<'_> {
-    /// The byte offset in the source that corresponds to `offset` in `text`.
-    pub(super) fn source_offset(&self, offset: u32) -> u32 {
+    /// The bytes of the source that correspond to `range` in `text`.
+    pub(super) fn source_range(&self, range: &Range<u32>) -> Range<u32> {
+        self.source_offset(range.start)..self.source_offset(range.end)
+    }
+
+    fn source_offset(&self, offset: u32) -> u32 {
         let earlier = &self.offsets[..self.offsets.partition_point(|(end, _)| *end <= offset as usize)];
         let added = earlier.last().map_or(0, |(end, in_source)| end - in_source);
         offset - u32::try_from(added).expect("the additions end before the offset")

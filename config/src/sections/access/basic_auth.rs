@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn users_need_protocol_9_and_are_exported_but_not_explained() {
+    fn users_are_exported_but_not_explained() {
         let access = format!("{{basic_auth: {{users: ['ann:$apr1$salt${}']}}}}", "a".repeat(22));
         let file =
             format!("routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}}}]");
@@ -341,7 +341,6 @@ mod tests {
         assert!(
             export::route_setting(&parsed.value.routes[0], "access").is_some_and(|it| !it.contains("apr1"))
         );
-        assert_eq!(parsed.value.keys_newer_than(8), ["basic_auth"]);
         assert_eq!(gateway::parse(&export::to_yaml(&parsed.value)).expect("it is valid").value, parsed.value);
     }
 }

@@ -15,7 +15,7 @@ section! {
         location: CredentialLocation = exactly_one(),
         /// Whether a malformed, expired, forged or revoked credential there counts as absent, and is removed
         /// from the request. It needs `optional: true`.
-        ignore_invalid: bool = Boolean.or("false").since(11),
+        ignore_invalid: bool = Boolean.or("false"),
     }
 }
 

@@ -32,35 +32,35 @@ section! {
         upstream: UpstreamName = name(UpstreamName::parse).required(),
         /// `grpc` calls Envoy's `envoy.service.auth.v3.Authorization/Check` (ext_authz). Its upstream needs
         /// `protocol: http2`.
-        protocol: AuthProtocol = Words(&AuthProtocol::ALL).or("http").since(10),
+        protocol: AuthProtocol = Words(&AuthProtocol::ALL).or("http"),
         /// The path to request, with an optional query. If it ends in `{path}`, the service is called as by
         /// Envoy's HTTP ext_authz: with the client's method, host, path and query. Only status 200 then
         /// allows the request.
         path: String = text(parse_path).or_empty("required, except with `protocol: grpc`"),
         /// With `protocol: grpc`: constants that the service receives as `context_extensions`.
-        context: BTreeMap<String, String> = map(plain_text, any_text(), 32).or_empty("none").since(10),
+        context: BTreeMap<String, String> = map(plain_text, any_text(), 32).or_empty("none"),
         /// Sends the whole request body to the service. A larger body gets 413, and upgrades and gRPC calls
         /// get 501.
-        body_bytes_max: Option<u64> = Size(1..=BODY_BYTES_MAX).optional("no body is sent").since(10),
+        body_bytes_max: Option<u64> = Size(1..=BODY_BYTES_MAX).optional("no body is sent"),
         /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because
         /// it ignores `x-forwarded-method`.
-        preserve_method: bool = Boolean.or("false").since(4),
+        preserve_method: bool = Boolean.or("false"),
         /// The method of the request to the service, unless `preserve_method` is set. With `body_bytes_max`,
         /// the default is POST.
-        method: String = text(parse_method).or("GET").since(9),
+        method: String = text(parse_method).or("GET"),
         /// The `Host` header for the service.
         host: Option<String> =
-            text(parse_host_header).optional("the endpoint's, or with `{path}` the client's").since(9),
+            text(parse_host_header).optional("the endpoint's, or with `{path}` the client's"),
         /// Further headers for the service, which replace the client's. Those that the gateway sets take
         /// precedence. A `template` joins the key of `cache_for`. On a route, it can use the route's `values`.
         /// `authorization` must be a `template`.
-        headers: HeaderValues = request_values().or_empty("none").since(9),
+        headers: HeaderValues = request_values().or_empty("none"),
         /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
         /// `x-original-method` and `x-auth-request-redirect`.
-        original_request_headers: bool = Boolean.or("false").since(9),
+        original_request_headers: bool = Boolean.or("false"),
         /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the
         /// requested path and query, and `{url}` for the whole URL, both percent-encoded.
-        login_url: Option<String> = text(parse_login_url).optional("the client gets the 401").since(4),
+        login_url: Option<String> = text(parse_login_url).optional("the client gets the 401"),
         /// Headers to copy from the service's response to the upstream request. Client-supplied headers with
         /// these names are removed.
         copy_headers: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),

@@ -10,7 +10,6 @@ use crate::declare::section;
 use crate::findings::{Findings, ValuePath};
 use crate::http::parse_media_type;
 use crate::kind::{DurationIn, Kind, Number, map, short_or, text};
-use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::response::parse_template;
 use crate::section::{Partial, Section, section};
@@ -103,7 +102,6 @@ impl Kind for RuleKind {
 
     fn check(&self, rule: &Rule, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         if let Some(response) = rule.response() {
-            findings.needs_feature("rule with a status", Feature::HeaderRules);
             response.check(path, findings);
         }
     }

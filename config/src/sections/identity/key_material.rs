@@ -96,8 +96,7 @@ impl Source for SecretOrPublicKey {
     type Value = KeyMaterial;
 
     fn keys(&self, _: &'static str, _: &'static str) -> Vec<YamlKey> {
-        let key =
-            |name, about, shape| YamlKey { name, aliases: &[], about, presence: Presence::OneOf, shape };
+        let key = |name, about, shape| YamlKey { name, about, presence: Presence::OneOf, shape };
         vec![
             key("secret", "For `HS256`: where each node reads the shared secret.", secret_source().shape()),
             key("public_key", "For all other algorithms: the public key.", one_key::<PublicKey>().shape()),

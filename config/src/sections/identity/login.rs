@@ -25,20 +25,19 @@ section! {
         scopes: Vec<String> = texts(text(parse_scope), 64).or_empty("none"),
         /// Additional parameters of the authorization request, such as `audience` or `prompt`.
         authorization_parameters: BTreeMap<String, String> =
-            map(parse_parameter, any_text(), 16).or_empty("none").since(4),
+            map(parse_parameter, any_text(), 16).or_empty("none"),
         /// How client secrets are sent to the token endpoint.
         token_endpoint_auth_method: Option<ClientAuthMethod> = Words(&ClientAuthMethod::ALL)
-            .optional("`client_secret_basic`, unless OIDC discovery offers only `client_secret_post`")
-            .since(4),
+            .optional("`client_secret_basic`, unless OIDC discovery offers only `client_secret_post`"),
         /// Where browsers log in.
-        authorization_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery").since(4),
+        authorization_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery"),
         /// Where the gateway gets tokens.
-        token_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery").since(4),
+        token_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery"),
         /// Where browsers log out.
-        end_session_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery").since(4),
+        end_session_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery"),
         /// Further clients at the same provider, by name. A route selects one with `access.login_client`.
         clients: BTreeMap<String, LoginClient> =
-            map(parse_client_name, section(), 16).or_empty("none").since(4),
+            map(parse_client_name, section(), 16).or_empty("none"),
     }
 }
 
@@ -201,10 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn logins_that_older_nodes_cannot_serve_need_protocol_4() {
-        let is_gated = |issuer| !parse(issuer, "login: true").expect("valid").keys_newer_than(3).is_empty();
-        assert!(!is_gated("login: {client_id: web, client_secret: {env: S}}"));
-        assert!(is_gated("login: {client_id: web}"));
-        assert!(is_gated("login: {client_id: other, client_secret: {env: S}}"));
+    fn a_login_client_needs_no_secret_and_need_not_be_an_audience() {
+        for issuer in ["login: {client_id: web}", "login: {client_id: other, client_secret: {env: S}}"] {
+            assert!(parse(issuer, "login: true").is_some(), "{issuer}");
+        }
     }
 }

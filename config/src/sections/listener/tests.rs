@@ -11,14 +11,13 @@ fn file(listeners: &str) -> String {
 }
 
 #[test]
-fn listeners_are_merged_exported_and_withheld_from_older_nodes() {
+fn listeners_are_merged_stored_and_exported() {
     let text = format!("{}---\n{}", file(WEB), file("any: {port: 80, hosts: {'*': {}}}"));
     let parsed = gateway::parse(&text).expect("it is valid").value;
     assert_eq!(
         ["any", "web"].map(|name| parsed.listener(name).map(Listener::client_port)),
         [Some(80), Some(443)]
     );
-    assert_eq!((parsed.keys_newer_than(7), parsed.keys_newer_than(8)), (vec!["listeners"], vec![]));
     assert_eq!(gateway::parse(&export::to_yaml(&parsed)).expect("it is valid").value, parsed);
     assert_eq!(GatewayConfiguration::from_canonical_json(&parsed.to_canonical_json()).ok(), Some(parsed));
 }

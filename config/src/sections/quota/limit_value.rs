@@ -9,7 +9,6 @@ use crate::diagnostic::{Parsed, conclude};
 use crate::findings::{Findings, ValuePath};
 use crate::kind::Kind;
 use crate::limit::{self, BURST, BURST_DEFAULT, Limit};
-use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields, nearest};
 use crate::section::Source;
 use crate::shape::{Key, Presence, Shape};
@@ -103,10 +102,8 @@ impl Kind for RateOrAmount {
     }
 
     fn check(&self, value: &LimitValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        match value {
-            LimitValue::Rate(limit) => limit::check(limit, path, findings),
-            LimitValue::Amount(Amount::Soft(_)) => findings.needs_feature("soft limits", Feature::Billing),
-            LimitValue::Amount(_) => findings.needs_feature("limits that are amounts", Feature::Accounts),
+        if let LimitValue::Rate(limit) = value {
+            limit::check(limit, path, findings);
         }
     }
 }
@@ -118,7 +115,7 @@ fn amount_shapes() -> Vec<Shape> {
 const SOFT_KEYS: [&str; 2] = ["included", "up_to"];
 
 fn soft_shape() -> Shape {
-    let key = |name, about, shape| Key { name, aliases: &[], about, presence: Presence::Required, shape };
+    let key = |name, about, shape| Key { name, about, presence: Presence::Required, shape };
     Shape::Section(vec![
         key(
             "included",
@@ -205,7 +202,7 @@ impl Source for OwnLimit {
     type Value = LimitValue;
 
     fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        let key = |name, about, presence, shape| Key { name, aliases: &[], about, presence, shape };
+        let key = |name, about, presence, shape| Key { name, about, presence, shape };
         let concurrent = "A concurrency limit: the most requests in progress at once, WebSockets included.";
         vec![
             key(name, about, Presence::OneOf, RateOrAmount.shape()),

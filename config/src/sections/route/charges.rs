@@ -78,19 +78,18 @@ section! {
         /// The quota's name.
         quota: Option<QuotaName> = name(QuotaName::parse).optional("required, except with `by`"),
         /// The class of a request, which chooses one of `quotas`.
-        by: Option<ClassSource> = section().optional("none").since(11),
+        by: Option<ClassSource> = section().optional("none"),
         /// With `by`: the quota of each class. All must have the same unit.
         quotas: BTreeMap<String, QuotaName> = map(parse_part, name(QuotaName::parse), CLASSES_MAX)
             .not_empty("at least one class", "")
-            .or_empty("none")
-            .since(11),
+            .or_empty("none"),
         /// With `by`: the quota of requests whose class is unlisted or missing.
-        default: Option<QuotaName> = name(QuotaName::parse).optional("they get 403").since(11),
+        default: Option<QuotaName> = name(QuotaName::parse).optional("they get 403"),
         /// The cost of a request in the quota's unit: a number, a reservation that the response settles, or
         /// one of the route's `values`. For a rate limit, at most its smallest burst.
         cost: Cost = CostKind.or_empty("`1`; for tokens and money, what the route's `meter` measures"),
         /// A CEL expression. If it is `false`, the request skips this quota.
-        when: Option<ExpressionSource> = text(ExpressionSource::parse).optional("always").since(10),
+        when: Option<ExpressionSource> = text(ExpressionSource::parse).optional("always"),
     }
 }
 

@@ -51,13 +51,12 @@ mod tests {
     use crate::upstream::tests::parse;
 
     #[test]
-    fn an_endpoint_set_is_stored_and_exported_and_needs_protocol_8() {
+    fn an_endpoint_set_is_stored_and_exported() {
         let configuration = parse("endpoint_set: pods").expect("it is valid");
         let stored = GatewayConfiguration::from_canonical_json(&configuration.to_canonical_json());
         assert_eq!(stored.as_ref(), Ok(&configuration));
         let exported = gateway::parse(&crate::export::to_yaml(&configuration)).expect("it is valid");
         assert_eq!(exported.value, configuration);
-        assert_eq!(configuration.keys_newer_than(7), ["endpoint_set"]);
     }
 
     #[test]

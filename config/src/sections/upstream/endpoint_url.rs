@@ -6,7 +6,7 @@ use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::section::{Partial, defaults};
 use crate::yaml::Value;
 
-pub(crate) const ENDPOINT_RULE: &str = "a URL such as http://10.0.0.1:8080";
+const ENDPOINT_RULE: &str = "a URL such as http://10.0.0.1:8080";
 
 /// `http://host`, `http://host:port`, `http://[address]:port`, the same with `https`, or `host:port`. A
 /// trailing `/` is allowed.
@@ -172,13 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn https_without_a_ca_is_stored_and_exported_and_needs_protocol_4() {
+    fn https_without_a_ca_is_stored_and_exported() {
         let configuration = parse("endpoints: 'https://a'").expect("it is valid");
         assert_eq!(configuration.upstreams[0].tls.as_ref().map(|tls| &tls.ca), Some(&None));
         let stored = GatewayConfiguration::from_canonical_json(&configuration.to_canonical_json());
         assert_eq!(stored.as_ref(), Ok(&configuration));
         let exported = gateway::parse(&crate::export::to_yaml(&configuration)).expect("it is valid");
         assert_eq!(exported.value, configuration);
-        assert_eq!((configuration.keys_newer_than(3).len(), configuration.keys_newer_than(4).len()), (1, 0));
     }
 }

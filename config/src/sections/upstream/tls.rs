@@ -3,11 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::declare::section;
-use crate::findings::{Findings, ValuePath};
 use crate::host::split_port;
 use crate::kind::{Boolean, Kind, any_text, text, texts};
 use crate::listener::is_certificate_name;
-use crate::protocol::Feature;
 use crate::reader::{Diagnostics, Expected, Fields};
 use crate::section::{Partial, Source, defaults};
 use crate::shape::{Key, Presence};
@@ -16,21 +14,21 @@ section! {
     /// TLS to an upstream. Each node reads the files itself, relative to the directory of its node file.
     stored pub struct UpstreamTls checked by check_tls {
         /// PEM file of the CAs that verify the endpoints' certificates.
-        ca: Option<String> = CaFile,
+        ca: Option<String> = any_text().optional("the system CA bundle"),
         /// Instead of `ca`: the certificates of the CAs themselves, in PEM.
-        ca_pem: Option<String> = text(parse_ca_pem).optional("none").since(9),
+        ca_pem: Option<String> = text(parse_ca_pem).optional("none"),
         /// Whether to verify the endpoints' certificates. With `false`, traffic is encrypted, but an attacker
         /// on the network can pose as an endpoint.
-        verify: bool = Boolean.or("true").since(9),
+        verify: bool = Boolean.or("true"),
         /// DNS names or URIs, such as SPIFFE IDs. An endpoint's certificate must have one of them, and
         /// `server_name` is only sent as SNI.
-        subject_alt_names: Vec<String> = texts(any_text(), 16).or_empty("`server_name`").since(9),
+        subject_alt_names: Vec<String> = texts(any_text(), 16).or_empty("`server_name`"),
         /// The name to send as SNI and to verify in the endpoints' certificates.
         server_name: Option<String> = text(parse_server_name).optional("the host of the endpoint"),
         /// PEM file of the client certificate that the gateway presents to endpoints (mTLS).
         client: Option<ClientFiles> = CertificateAndKey,
         /// Instead of `certificate` and `key`: the name of a certificate that the cluster stores.
-        stored_certificate: Option<String> = text(parse_certificate_name).optional("none").since(9),
+        stored_certificate: Option<String> = text(parse_certificate_name).optional("none"),
     }
 }
 
@@ -89,49 +87,6 @@ pub struct ClientFiles {
     pub key: String,
 }
 
-/// The key `ca`, which protocols before 4 require.
-struct CaFile;
-
-impl CaFile {
-    fn setting() -> impl Source<Value = Option<String>> {
-        any_text().optional("the system CA bundle")
-    }
-}
-
-impl Source for CaFile {
-    type Value = Option<String>;
-
-    fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        Self::setting().keys(name, about)
-    }
-
-    fn read(
-        &self,
-        name: &'static str,
-        fields: &Fields<'_>,
-        diagnostics: &mut Diagnostics,
-    ) -> Option<Self::Value> {
-        Self::setting().read(name, fields, diagnostics)
-    }
-
-    fn absent(&self) -> Option<Self::Value> {
-        Some(None)
-    }
-
-    fn check(
-        &self,
-        name: &'static str,
-        value: &Self::Value,
-        section: &ValuePath<'_>,
-        findings: &mut Findings<'_>,
-    ) {
-        if value.is_none() {
-            findings.needs_feature("https endpoints without tls.ca", Feature::SystemCas);
-        }
-        Self::setting().check(name, value, section, findings);
-    }
-}
-
 /// The keys `certificate` and `key`, which must be set together.
 struct CertificateAndKey;
 
@@ -141,7 +96,6 @@ impl Source for CertificateAndKey {
     fn keys(&self, _: &'static str, about: &'static str) -> Vec<Key> {
         let key = |name, about| Key {
             name,
-            aliases: &[],
             about,
             presence: Presence::Optional("none"),
             shape: any_text().shape(),
@@ -193,7 +147,6 @@ mod tests {
             let configuration = with(valid).expect(valid);
             let exported = crate::gateway::parse(&crate::export::to_yaml(&configuration)).expect(valid);
             assert_eq!(exported.value, configuration);
-            assert_eq!(configuration.keys_newer_than(8).len(), 1, "{valid}");
         }
         for invalid in [&format!("{CA}, ca: a.pem"), "verify: false, ca: a.pem", "ca_pem: a.pem"] {
             assert!(with(invalid).is_err(), "{invalid}");
