@@ -17,7 +17,7 @@ services:
   # In production, give each node only its own files, and keep the CA key elsewhere.
   certificates:
     image: quorumgate
-    command: [pki, --missing, --out, /files/pki, node-1, node-2, node-3, localhost]
+    command: [pki, --skip-existing, --out, /files/pki, node-1, node-2, node-3, localhost]
     volumes: ["files:/files"]
 
   node-1:

@@ -33,9 +33,6 @@ const FAILURES_UNTIL_PENDING: u32 = 7;
 /// Every namespace reads this, so it does not quote the error.
 const PENDING_MESSAGE: &str = "The controller cannot update the gateway cluster. Its log has the reason.";
 
-/// The protocol of nodes that do not report one.
-const UNREPORTED_PROTOCOL: u16 = 8;
-
 /// How many of the objects that a new base would break are logged.
 const REGRESSIONS_LOGGED_MAX: usize = 10;
 
@@ -68,8 +65,8 @@ pub struct Reconciler<'a> {
     /// Of the base that the cluster has accepted.
     merger: Option<Merger>,
     ports: PortHistory,
-    /// Of the gateway cluster.
-    protocol: u16,
+    /// Of the gateway cluster. `None` until the first response.
+    protocol: Option<u16>,
     /// When the last pass succeeded. `None` if another is due.
     reconciled_at: Option<Instant>,
     failures: u32,
@@ -85,7 +82,7 @@ impl<'a> Reconciler<'a> {
             active: None,
             merger: None,
             ports: PortHistory::default(),
-            protocol: UNREPORTED_PROTOCOL,
+            protocol: None,
             reconciled_at: None,
             failures: 0,
         }
@@ -154,10 +151,8 @@ impl<'a> Reconciler<'a> {
     /// may have been restored.
     async fn observe(&mut self) -> Result<Arc<Active>, AdminError> {
         let rollout = self.context.admin.rollout().await?;
-        let protocol = rollout.protocol.unwrap_or(UNREPORTED_PROTOCOL);
-        // A node that lags behind must not take newer settings away from routes.
-        if protocol > self.protocol || (protocol < self.protocol && rollout.quorum) {
-            self.protocol = protocol;
+        if rollout.protocol != self.protocol {
+            self.protocol = rollout.protocol;
             self.reconciled_at = None;
         }
 
@@ -267,7 +262,7 @@ impl<'a> Reconciler<'a> {
     ) -> Arc<Translation> {
         let observed = Observed {
             now: system::now(),
-            protocol: Some(self.protocol),
+            protocol: self.protocol,
             listeners: active.document.listeners.iter().map(|it| (it.name.to_string(), it.port)).collect(),
             ingress_hosts: kubernetes::ActiveIngressHosts::of(&active.document),
             certificates: self.certificates.stored(),

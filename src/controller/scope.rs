@@ -14,7 +14,7 @@ pub struct Collection {
     /// `None`: the whole cluster.
     pub namespace: Option<String>,
     /// Whether the controller continues without access to it. Deleting a namespace deletes its Role, which
-    /// must not stall the others. Roles that were written for 0.5.0 do not cover TCPRoutes and TLSRoutes.
+    /// must not stall the others. A Role may also leave out TCPRoutes and TLSRoutes.
     pub is_optional: bool,
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_controller_needs_no_right_that_the_roles_of_0_5_0_lack() {
+    fn the_rights_to_tcp_routes_and_tls_routes_are_optional() {
         for namespaces in [BTreeSet::new(), ["edge".to_owned()].into()] {
             let scope = WatchScope { namespaces, own_namespace: "edge".to_owned() };
             let optional = scope.cached().into_iter().filter(|it| it.is_optional).map(|it| it.kind);

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
 use config::listener::{HostClientCertificates, Listener, ListenerProtocol, VirtualHost};
-use config::protocol::Feature;
 use serde_json::Value;
 
 use self::bypass::UnroutedRules;
@@ -216,10 +215,6 @@ impl<'a> Builder<'a> {
     /// The closest virtual host that covers a host pattern.
     pub(crate) fn virtual_host(&self, listener: &ListenerName, host: &str) -> Option<&str> {
         self.listeners.get(listener)?.virtual_host(host)
-    }
-
-    pub(crate) fn supports(&self, feature: Feature) -> bool {
-        self.observed.protocol.is_none_or(|protocol| protocol >= feature.since())
     }
 
     pub(crate) fn may_use_host(&self, namespace: &str, host: &str) -> bool {

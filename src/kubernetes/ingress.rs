@@ -34,7 +34,6 @@ mod virtual_hosts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::protocol::Feature;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -176,8 +175,8 @@ impl Ingresses {
 
 impl Ingress {
     fn parse(object: &Arc<Object>, classes: &IngressClasses, builder: &mut Builder<'_>) -> Option<Self> {
-        let may_pass_tls = builder.settings.ssl_passthrough && builder.supports(Feature::TcpRoutes);
-        let mut annotations = Annotations::parse(&object.metadata.annotations, may_pass_tls);
+        let mut annotations =
+            Annotations::parse(&object.metadata.annotations, builder.settings.ssl_passthrough);
         let spec = IngressSpec::deserialize(object.raw_spec())
             .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
             .ok()?;

@@ -14,7 +14,6 @@ mod tcp_routes;
 
 use config::action::Action;
 use config::gateway::GatewayConfiguration;
-use config::protocol::Feature;
 use config::route::Route;
 use router::{MatchInput, Table};
 use serde_json::{Value, json};
@@ -34,13 +33,6 @@ pub(crate) fn translate(base: &str, manifests: &str) -> Translation {
 pub(crate) fn translate_with(settings: Settings, base: &str, manifests: &str) -> Translation {
     let mut cluster = TestCluster::empty(base);
     cluster.configure(settings);
-    cluster.apply(manifests);
-    cluster.translate()
-}
-
-pub(crate) fn translate_at_protocol(protocol: u16, manifests: &str) -> Translation {
-    let mut cluster = TestCluster::empty("");
-    cluster.observed.protocol = Some(protocol);
     cluster.apply(manifests);
     cluster.translate()
 }
@@ -168,8 +160,7 @@ impl TestCluster {
         let json = translation.configuration.to_canonical_json();
         let received = GatewayConfiguration::from_canonical_json(&json).expect("a valid configuration");
         received.validate_patterns().expect("valid expressions");
-        state::stored_json::pack(&json, Feature::CompressedConfigurations.since())
-            .expect("fits into a revision");
+        state::stored_json::pack(&json, state::PROTOCOL_MAX).expect("fits into a revision");
         assert_eq!(crate::base_of(received), self.base);
         translation
     }

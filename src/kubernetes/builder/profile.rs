@@ -5,7 +5,6 @@
 
 use config::gateway::GatewayConfiguration;
 use config::profile::Profile;
-use config::protocol::{Feature, ProtocolVersion};
 use config::route::Accept;
 use serde_json::{Value, json};
 
@@ -24,13 +23,6 @@ impl Builder<'_> {
         let mut route = handling.route.clone();
         let mut upstreams = handling.upstreams.clone();
         let forwards = route.get("upstream").or(route.get("split")).is_some();
-
-        // An Ingress with `proxy-request-buffering` must stay served during an upgrade.
-        let has_older_nodes =
-            self.observed.protocol.is_some_and(|protocol| !protocol.supports(Feature::Profiles));
-        if has_older_nodes && let Some(keys) = route.as_object_mut() {
-            keys.remove("request_buffering");
-        }
 
         route["profile"] = json!(self.settings.profile);
         for (key, value) in policy.iter().flat_map(|policy| &policy.traffic) {
@@ -52,10 +44,6 @@ impl Builder<'_> {
         }
 
         if route["profile"] != json!(Profile::Transparent) {
-            return (route, upstreams);
-        }
-        if has_older_nodes {
-            replace_transparent(&mut route, &mut upstreams, forwards, handling.drops_underscores);
             return (route, upstreams);
         }
 
@@ -107,27 +95,6 @@ fn narrow_accept(route: &mut Value, defaults: &[Accept], excluded: &[Accept]) {
     let others = in_profile.filter(|(_, accept)| !excluded.contains(accept));
     listed.extend(others.map(|(word, _)| Value::from(word)));
     route["accept"] = Value::Array(listed);
-}
-
-/// The closest settings for a cluster that does not support [`Feature::Profiles`] yet.
-fn replace_transparent(route: &mut Value, upstreams: &mut Value, forwards: bool, drops_underscores: bool) {
-    route["profile"] = json!(Profile::Strict);
-    let underscores = (!drops_underscores).then_some("underscores");
-    set_default(
-        route,
-        "accept",
-        ["encoded-slashes", "empty-segments"].into_iter().chain(underscores).collect(),
-    );
-    if forwards {
-        set_default(route, "upgrades", json!(["websocket"]));
-    }
-
-    for upstream in each(upstreams) {
-        set_default(upstream, "connect_timeout", "5s".into());
-        for key in ["response_timeout", "body_idle_timeout", "tunnel_idle_timeout"] {
-            set_default(upstream, key, "1h".into());
-        }
-    }
 }
 
 fn each(upstreams: &mut Value) -> impl Iterator<Item = &mut Value> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use config::ids::ListenerName;
-use config::protocol::Feature;
 use serde_json::{Value, json};
 
 use super::protocol::{Protocol, conflict};
@@ -267,12 +266,6 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, builder: &Builder<'_>) -
     };
     if protocol == Protocol::TlsTerminate {
         return Err(Cause::unsupported("The protocol TLS needs `tls.mode: Passthrough`."));
-    }
-    if !protocol.is_http() && !builder.supports(Feature::TcpRoutes) {
-        return Err(Cause::new(
-            "UnsupportedProtocol",
-            format_args!("Protocol {} is available once all gateway nodes are upgraded.", spec.protocol),
-        ));
     }
     if protocol == Protocol::Tcp && spec.hostname.is_some() {
         return Err(Cause::unsupported("A TCP listener has no `hostname`. Use the protocol TLS."));

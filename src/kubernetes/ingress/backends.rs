@@ -1,6 +1,5 @@
 //! Resolves the Services of an Ingress, and applies the annotations that concern their upstreams.
 
-use config::protocol::Feature;
 use serde_json::json;
 
 use super::spec::IngressBackend;
@@ -53,15 +52,7 @@ fn configured(
         backend.settings.insert("balance".into(), balance.clone());
     }
     if let Some(affinity) = main.annotations.affinity.as_ref().or(owner.annotations.affinity.as_ref()) {
-        if builder.supports(Feature::StickyCookies) {
-            affinity.apply(rule, &mut backend);
-        } else {
-            builder.warn(
-                &owner.object,
-                "IgnoredAnnotation",
-                "`affinity` is ignored until all nodes are upgraded.",
-            );
-        }
+        affinity.apply(rule, &mut backend);
     }
     if owner.annotations.uses_cluster_ip {
         use_cluster_ip(&mut backend, &owner.object, builder);

@@ -113,7 +113,7 @@ const CATALOG: &[(&str, Handling)] = &[
         "ssl-passthrough",
         Handling::CloseHosts(
             "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. Or let the platform \
-             team set `controller.sslPassthrough: true`, which applies once all nodes are upgraded.",
+             team set `controller.sslPassthrough: true`.",
         ),
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),

@@ -3,7 +3,6 @@
 use auth::tls::client_certificates::verifier;
 use config::listener::HostClientCertificates;
 use config::pattern::Pattern;
-use config::protocol::Feature;
 use serde_json::json;
 
 use super::annotations::AnnotationParser;
@@ -66,10 +65,6 @@ impl ClientAuth {
         hosts: usize,
         builder: &mut Builder<'_>,
     ) -> Result<(), ProtectionError> {
-        if !builder.supports(Feature::HostClientCertificates) {
-            return Err(ProtectionError::OlderNodes);
-        }
-
         let secret = builder.named_by(ingress, Kind::Secret, &self.secret)?;
         let Some(entries) = builder.entries(secret)? else {
             return Ok(());

@@ -38,8 +38,6 @@ pub(super) enum ProtectionError {
          of at most 64 KiB each."
     )]
     ClientCa(String),
-    #[error("Client certificates cannot be requested until all nodes are upgraded.")]
-    OlderNodes,
     #[error(
         "{0} has the `auth-tls-*` settings of another Ingress, or belongs to another namespace. Give all its \
          Ingresses the same settings."

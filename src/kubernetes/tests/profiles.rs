@@ -59,17 +59,3 @@ routes: []
         assert!(route.accepts(Accept::EncodedDots) && route.allows_upgrades(), "{policy}");
     }
 }
-
-#[test]
-fn before_the_protocol_switch_only_the_rules_with_newer_settings_wait() {
-    let mut cluster = TestCluster::new("");
-    cluster.observed.protocol = Some(8);
-    cluster.put(Kind::RoutePolicy, "shop/new", "access: public, request_buffering: true");
-    cluster.route("shop/r", "", &[rule("/", ""), rule("/new", &with_policy("new"))].join(", "));
-
-    let translation = cluster.translate();
-    assert!(translation.configuration.keys_newer_than(8).is_empty());
-    assert!(find(&translation, "h/").expect("a route").allows_upgrade("websocket"));
-    assert_eq!(translation.configuration.upstreams[0].response_timeout.as_secs(), 3_600);
-    assert_eq!(outcome(&translation, "h/new"), "500");
-}

@@ -201,17 +201,3 @@ fn routes_can_be_checked_without_their_gateway() {
     assert!(translation.events.is_empty(), "{:?}", translation.events);
     assert_eq!(translation.configuration.tcp_routes.len(), 2);
 }
-
-#[test]
-fn a_tcp_listener_waits_until_all_nodes_are_upgraded() {
-    let mut cluster = tcp_cluster("");
-    cluster.observed.protocol = Some(Feature::TcpRoutes.since() - 1);
-    cluster.connections(Kind::TcpRoute, "shop/db", "");
-    let translation = cluster.translate();
-
-    assert_eq!(translation.configuration, cluster.base);
-    assert_eq!(
-        condition(&status(&translation, "web")["listeners"][0], "Accepted"),
-        "False UnsupportedProtocol"
-    );
-}

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::support::{self, Cluster, GATEWAY, assert_fails, ok, until_decided};
+use crate::support::{self, Cluster, GATEWAY, ok, until_decided};
 
 /// [`GATEWAY`] with further upstreams, and with further routes of 16 kB each.
 fn enlarged(upstream_count: usize, route_count: usize) -> String {
@@ -44,14 +44,6 @@ fn a_configuration_above_the_size_of_a_peer_message_survives_a_restart_and_a_rol
             );
         }
     });
-}
-
-#[test]
-fn a_cluster_with_protocol_7_keeps_its_limits() {
-    let cluster = Cluster::start_with(1, GATEWAY, "  protocol_max: 7\n");
-    assert_fails(&cluster.apply(&enlarged(1_001, 0)), "more than 1,000 upstreams");
-    assert_fails(&cluster.apply(&enlarged(0, 135)), "nodes of an older version support at most 2097152");
-    ok(&cluster.apply(&enlarged(1, 1)));
 }
 
 #[test]

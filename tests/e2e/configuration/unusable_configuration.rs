@@ -94,7 +94,7 @@ fn a_key_that_no_node_can_use_is_refused_before_it_is_proposed() {
 
         // and so does the admin API
         let written = std::fs::read_to_string(cluster.folder.path().join("gateway.yaml")).expect("readable");
-        let posted = request(cluster.nodes[0].admin, "POST", "/v1/document", &[], &written).expect("it runs");
+        let posted = request(cluster.nodes[0].admin, "POST", "/v1/config", &[], &written).expect("it runs");
         assert!(posted.status == 422 && posted.body.contains("issuers.theirs.keys[0]"), "{posted:?}");
     }
     assert_eq!(cluster.status(0)["revision"], 1);

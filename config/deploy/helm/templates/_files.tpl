@@ -42,10 +42,7 @@ http: {listen: "{{ $clients }}:8080", workers: {{ max 2 $cores }}}
 health:
   listen: "{{ $any }}:9102"
   metrics: true
-  {{- /* Versions before 0.4 reject this key. */}}
-  {{- if not (regexMatch "^v?0\\.[0-3]\\." (toString $.Values.image.tag)) }}
   ready_voters: {{ include "quorumgate.fullname" $ }}-ready-voters.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
-  {{- end }}
 {{- with $.Values.https.secrets }}
 https:
   listen: "{{ $clients }}:8443"

@@ -96,8 +96,7 @@ spec:
             - --selector=app.kubernetes.io/name=quorumgate,app.kubernetes.io/instance={{ .Release.Name }}
             - {{ printf "--service-template=%s" (toJson $service) | quote }}
             - --health={{ ternary "[::]" "0.0.0.0" (eq .Values.ipFamily "IPv6") }}:9102
-            {{- /* Versions before 0.4 reject the following flags, so defaults are left out. */}}
-            {{- if and (ne $controller.className "quorumgate") (not (regexMatch "^v?0\\.[0-3]\\." (toString .Values.image.tag))) }}
+            {{- if ne $controller.className "quorumgate" }}
             - --class-name={{ $controller.className }}
             {{- end }}
             {{- with $ingressService }}

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::*;
 use crate::ingress::regex_path::{RegexPath, RegexPathError};
-use crate::tests::translate_at_protocol;
 
 pub(super) const BASE: &str = "
 routes: []
@@ -252,12 +251,11 @@ fn auto_http_uses_tls_if_the_client_does() {
 }
 
 #[test]
-fn request_buffering_overrides_the_default_once_all_nodes_support_it() {
+fn request_buffering_overrides_the_default() {
     let site = |value| [ingress("shop").prefix("a.test/", "web").annotate("proxy-request-buffering", value)];
     for (served, expected) in [
         (serve(&site("on")), true),
         (serve_with("{routes: [], route_defaults: {request_buffering: true}}", "", &site("off")), false),
-        (Served(translate_at_protocol(8, &manifests(&site("on")))), false),
     ] {
         served.assert_events(&[]);
         assert_eq!(served.route("a.test/").expect("a route").request_buffering, expected);

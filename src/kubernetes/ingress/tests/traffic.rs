@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::input::{HostSharing, Settings};
-use crate::tests::{tls_secret, translate_at_protocol, translate_with};
+use crate::tests::{tls_secret, translate_with};
 
 fn site() -> TestIngress {
     ingress("shop").prefix("a.test/", "web")
@@ -218,11 +218,4 @@ fn with_merged_hosts_a_namespace_is_warned_of_an_alias_that_lacks_its_paths() {
 
     served.assert_events(&["i1 warning AliasNotShared"]);
     served.assert_routes(&[("a.test/api", "blog.api"), ("b.test/api", "shop.web")]);
-}
-
-#[test]
-fn before_the_protocol_switch_an_ingress_with_affinity_keeps_serving() {
-    let served = Served(translate_at_protocol(8, &manifests(&[site().annotate("affinity", "cookie")])));
-    served.assert_events(&["i0 warning IgnoredAnnotation"]);
-    served.assert_routes(&[("a.test/", "shop.web")]);
 }
