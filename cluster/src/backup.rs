@@ -4,7 +4,8 @@
 //! clone that is encoded on a thread of its own, so a backup blocks neither the log nor requests, and needs
 //! no space on the node's disk.
 //!
-//! A restore is a [recovery](crate::recover) that starts from the file instead of a data directory.
+//! A restore is a [recovery](crate::recover) that starts from the file instead of a data directory. The
+//! state of an old protocol is converted as soon as it is read.
 
 mod file;
 
@@ -21,7 +22,7 @@ use world::World;
 use world::fatal::Fatal;
 
 pub use self::file::{BackupInfo, InvalidBackup, Verifier, chunks};
-use crate::raft::machine::check_protocol;
+use crate::raft::machine::{check_protocol, switch_offline};
 use crate::raft::offline::{self, DiskContents};
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
 pub use crate::recover::peers::PeerConflict;
@@ -82,11 +83,12 @@ pub(crate) fn stream(
     content: Content,
     permit: OwnedSemaphorePermit,
 ) -> mpsc::Receiver<Bytes> {
-    let info = BackupInfo::new(node, world.clock.wall(), &content);
+    let created = world.clock.wall();
     let (sender, receiver) = mpsc::channel(QUEUE_MAX);
 
     let encode = async move {
-        let content = Content { meta: content.meta, state: content.state.for_backup() };
+        let content = converted(Content { meta: content.meta, state: content.state.for_backup() });
+        let info = BackupInfo::new(node, created, &content);
         let send_all = async {
             for chunk in chunks(&info, &content) {
                 sender.send(Bytes::from(chunk?)).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -114,6 +116,11 @@ pub(crate) fn stream(
     receiver
 }
 
+fn converted(mut content: Content) -> Content {
+    switch_offline(&mut content.state, content.meta.last_log_id.map_or(0, |id| id.index));
+    content
+}
+
 /// A verified backup that this version can restore.
 pub struct DecodedBackup {
     pub info: BackupInfo,
@@ -133,7 +140,8 @@ impl DecodedBackup {
         loop {
             match input.read(&mut buffer) {
                 Ok(0) => {
-                    return reader.finish().map(|(info, content)| Self { info, content }).map_err(invalid);
+                    let (info, content) = reader.finish().map_err(invalid)?;
+                    return Ok(Self { info, content: converted(content) });
                 }
                 Ok(len) => reader.push(&buffer[..len]).map_err(invalid)?,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -157,7 +165,8 @@ impl DecodedBackup {
         // Locking would create a missing directory.
         world.disk.read(&data.join(recover::IDENTITY)).map_err(unreadable)?.ok_or_else(not_later)?;
         let _lock = world.disk.lock(data).map_err(unreadable)?;
-        let held = offline::read(world).await.map_err(unreadable)?;
+        let mut held = offline::read(world).await.map_err(unreadable)?;
+        switch_offline(&mut held.state, held.last.map_or(0, |id| id.index));
 
         // Unlike the cluster ID, the secret survives earlier restores.
         let is_later = held.state.secret() == self.state().secret()
@@ -235,10 +244,10 @@ mod tests {
 
     use super::*;
 
-    /// The state of the second release's data directory.
+    /// The state of the previous release's data directory.
     fn content() -> Content {
         let mut decoder = Decoder::default();
-        let snapshot = include_bytes!("../../tests/data/kept/6884261/data/raft.snapshot");
+        let snapshot = include_bytes!("../../tests/data/kept/023b0637/data/raft.snapshot");
         decoder.push(snapshot).expect("a valid snapshot");
         decoder.finish().expect("a complete snapshot")
     }

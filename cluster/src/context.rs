@@ -1,17 +1,18 @@
 //! State shared by the tasks of a replica. It depends on none of them; `replica` starts them.
 //!
 //! ```text
-//! raft_node      the Raft core, its log and the replicated state
-//! slot_requests  requests to the leader slot
-//! quorum         quorum status and the view lease
-//! contact        whether probes reach a leader
-//! serving        the configuration revision that this node's gateway serves
-//! lifecycle      joining, leaving, stopping
-//! introductions  cached checks of callers that are not in the membership yet
-//! foreign_nodes  nodes of another cluster
-//! jwks_refresh   requests for a JWKS refresh, and their outcome
-//! silence        which silent non-voters the leader removes
-//! pushes         queue of the leader's pushes to the gateway
+//! raft_node       the Raft core, its log and the replicated state
+//! slot_requests   requests to the leader slot
+//! quorum          quorum status and the view lease
+//! contact         whether probes reach a leader
+//! serving         the configuration revision that this node's gateway serves
+//! lifecycle       joining, leaving, stopping
+//! introductions   cached checks of callers that are not in the membership yet
+//! foreign_nodes   nodes of another cluster
+//! pending_switch  what a node with the data of an old version waits for
+//! jwks_refresh    requests for a JWKS refresh, and their outcome
+//! silence         which silent non-voters the leader removes
+//! pushes          queue of the leader's pushes to the gateway
 //! ```
 
 pub(crate) mod contact;
@@ -19,6 +20,7 @@ pub(crate) mod foreign_nodes;
 pub(crate) mod introductions;
 pub(crate) mod jwks_refresh;
 pub(crate) mod lifecycle;
+pub(crate) mod pending_switch;
 pub(crate) mod pushes;
 pub(crate) mod quorum;
 pub(crate) mod raft_node;

@@ -174,6 +174,9 @@ pub trait Serve: Send + Sync + 'static {
     /// Reports that an authenticated caller belongs to `cluster_id`. Also called for rejected connections.
     fn observe_cluster(&self, _caller: &NodeName, _cluster_id: u128) {}
 
+    /// Reports that an authenticated caller was rejected, because its protocol is too old.
+    fn observe_old_peer(&self, _caller: &NodeName) {}
+
     /// Serves one request. `kind` and `payload` are not validated. The future is dropped when the connection
     /// closes.
     fn serve(

@@ -22,7 +22,6 @@ use std::fmt;
 use std::path::Path;
 
 use config::node::NodeFile;
-use config::protocol::{Feature, ProtocolVersion};
 use state::audit::AuditEntry;
 use state::command::{Command, Member};
 use state::holder::SavedUsage;
@@ -36,6 +35,7 @@ use crate::journal_file::{self, JournalFile};
 use crate::membership::identity;
 pub use crate::membership::identity::IDENTITY;
 use crate::peer::message::control::IdentityV1;
+use crate::raft::machine::switch_offline;
 use crate::raft::offline::{self, DiskContents};
 use crate::raft::types::{LogId, term};
 use crate::record_file::RecordFile;
@@ -101,6 +101,7 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
     }
 
     let index = held.last.map_or(0, |id| id.index);
+    switch_offline(&mut held.state, index);
     let usage = read_saved_usage(world, node).await?;
     usage.book(&mut held.state, RaftId(identity.raft_id), index, world.clock.wall());
 
@@ -109,7 +110,7 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
 }
 
 /// Writes a new cluster with the state of `held` and `node` as its only member. `into` is empty, and locked
-/// in `world`. `action` starts the entry in the audit trail.
+/// in `world`. The state must need no switch. `action` starts the entry in the audit trail.
 pub(crate) async fn write_cluster(
     world: &World,
     node: &NodeFile,
@@ -123,14 +124,6 @@ pub(crate) async fn write_cluster(
     let entry =
         AuditEntry { at: world.clock.wall(), by: format!("offline on {}", node.name), what, refused: None };
     held.state.apply(index, 0, &Command::Audit(entry));
-
-    // Older protocols cannot record that usage may be missing. A cluster of one node would switch at its
-    // start anyway.
-    if held.state.accounts().needs_calendar()
-        && node.cluster.protocol_max.is_none_or(|max| max.supports(Feature::Billing))
-    {
-        held.state.apply(index, 0, &Command::SetProtocol(Feature::Billing.since()));
-    }
 
     let mut random = [0; 16];
     world.rng.fill(&mut random);

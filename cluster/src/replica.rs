@@ -4,6 +4,7 @@
 //! run               the thread's main; starts the tasks
 //! slot              the leader's stamped entries, one at a time
 //! clock_handover    a restarted leader continues the cluster time of another voter
+//! protocol_switch   converts the data of an old version, and raises the protocol
 //! lease_rpc         lease RPCs to the leader
 //! change            proposes a change, awaits activation
 //! views             publishes the view
@@ -31,6 +32,7 @@ mod compaction;
 mod leader_watch;
 mod lease_rpc;
 mod non_voter_access;
+mod protocol_switch;
 mod read_index;
 mod rpc_error;
 mod run;
@@ -87,6 +89,7 @@ pub use crate::context::foreign_nodes::ForeignNode;
 use crate::context::jwks_refresh::JwksRefreshState;
 pub use crate::context::lifecycle::LeaveState;
 use crate::context::lifecycle::Lifecycle;
+pub use crate::context::pending_switch::PendingSwitch;
 pub use crate::context::quorum::Quorum;
 use crate::context::quorum::ViewLease;
 use crate::context::serving::ServingState;
@@ -247,7 +250,8 @@ impl Replica {
         self.is_non_voter
     }
 
-    /// The current view.
+    /// The current view. Until the state has reached the oldest supported protocol, it has only the Raft role
+    /// and the members.
     pub fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
@@ -283,6 +287,11 @@ impl Replica {
     /// The quorum status as seen by this node.
     pub fn quorum(&self, now: BootNs) -> Quorum {
         Quorum::of(self.view_lease.end(), now)
+    }
+
+    /// Set while this node has the data of an old version. Its view then looks like that of an empty cluster.
+    pub fn pending_switch(&self, now: BootNs) -> Option<PendingSwitch> {
+        self.lifecycle.switch.pending(now)
     }
 
     /// The expiry of this node's certificate, and whether the files on disk were rejected.

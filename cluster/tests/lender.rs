@@ -27,21 +27,12 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
-        Self::with_protocol(state::PROTOCOL_MAX)
-    }
-
-    fn with_protocol(protocol: u16) -> Self {
         let limit = Limit { tokens: 10, per_ns: 1_000 * MS, burst: 10 };
         let mut clock = ClusterClock::restarted(ClusterTime(0), 0, MonoNs(0));
         clock.lead(TERM, 1);
         clock.applied(1, TERM, None, MonoNs(0));
-        let mut leader = Self {
-            ledger: Ledger::new(limit, protocol),
-            clock,
-            lender: Lender::new(TERM),
-            index: 1,
-            now: MS,
-        };
+        let mut leader =
+            Self { ledger: Ledger::new(limit), clock, lender: Lender::new(TERM), index: 1, now: MS };
         for node in [1, 2] {
             let register = Register { node: RaftId(node), nonce: 0 };
             assert_eq!(leader.lender.register(Ticket(100 + node), register), None);
@@ -84,7 +75,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn new(limit: Limit, protocol: u16) -> Self {
+    fn new(limit: Limit) -> Self {
         let mut ledger = Self { state: State::default(), index: 0 };
         let name = NodeName::parse("founder").expect("a valid name");
         let founder = Member { name, address: "founder:1".to_owned() };
@@ -92,7 +83,7 @@ impl Ledger {
             1,
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([1; 16]), founder },
         );
-        ledger.command(1, &Command::SetProtocol(protocol));
+        ledger.command(1, &Command::SetProtocol(state::PROTOCOL_MAX));
         let change = document(limit);
         let entry = Stamped {
             term: 1,
@@ -482,13 +473,4 @@ fn a_retry_gets_the_tokens_of_its_void_batch() {
     assert_eq!(leader.round().replies.len(), 2);
     // then the retry is not rejected
     assert_eq!(batch(&leader.round().replies[0]).items[0].grant, 10);
-}
-
-#[test]
-fn entries_do_not_overlap_while_a_member_runs_protocol_4() {
-    let mut leader = Leader::with_protocol(4);
-    assert_eq!(leader.ask(1, 1, 1, vec![waiting(7, 1)]), None);
-    assert!(leader.close().entry.is_some());
-    assert_eq!(leader.ask(2, 2, 1, vec![waiting(8, 1)]), None);
-    assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::Idle);
 }

@@ -5,6 +5,7 @@ mod disk_hooks;
 mod faults;
 mod gate;
 mod members;
+mod old_logs;
 mod recover;
 mod relay;
 mod serving;

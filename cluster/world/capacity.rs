@@ -32,7 +32,7 @@ pub enum Owner {
     Client(Arc<str>),
     /// All anonymous callers of a route.
     Route(RouteName),
-    /// Those of them at one address. Before protocol 10, replicate [`Owner::without_address`] instead.
+    /// Those of them at one address.
     Visitor(Visitor),
 }
 

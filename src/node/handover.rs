@@ -6,7 +6,6 @@ use std::time::Duration;
 use cluster::journal_file::{self, JournalFile};
 use cluster::record_file::RecordFile;
 use cluster::replica::Replica;
-use config::protocol::{Feature, ProtocolVersion};
 use quota::accounts::AccountManager;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -158,8 +157,7 @@ async fn save_last_reports(services: &Services) {
 async fn save_local_shares(services: &Services) {
     let view = services.replica.view();
     let fails_open = view.configuration.as_ref().is_some_and(|it| it.outage_policy().fails_open);
-    // Under an older protocol, the next process could be of a version that leaves the file in place.
-    if !fails_open || !view.protocol.supports(Feature::AccountLocalShares) {
+    if !fails_open {
         return;
     }
     let Some(shares) = services.quota_manager.save_local_shares().await else { return };

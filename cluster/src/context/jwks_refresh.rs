@@ -44,7 +44,7 @@ impl JwksRefreshState {
         codec::encode(&*self.failed.lock())
     }
 
-    /// Adopts the leader's response. That of a leader before protocol 4 is empty.
+    /// Adopts the leader's response.
     pub fn adopt(&self, response: &Bytes) {
         self.finish(codec::decode(response).unwrap_or_default());
     }
@@ -68,7 +68,8 @@ mod tests {
         // A throttled refresh leaves the previous outcome.
         follower.adopt(&leader.serve().await.into());
         assert!(follower.has_failed(&issuer));
-        follower.adopt(&Bytes::new());
+        leader.finish(Vec::new());
+        follower.adopt(&leader.serve().await.into());
         assert!(!follower.has_failed(&issuer));
     }
 }

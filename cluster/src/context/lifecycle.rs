@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use world::BootNs;
 
 use super::foreign_nodes::ForeignNodes;
+use super::pending_switch::SwitchStatus;
 use crate::refusals::Refusals;
 
 /// Progress of this node's removal from its cluster. Only advances.
@@ -37,6 +38,7 @@ pub(crate) struct Lifecycle {
     /// Rejected RPCs of other nodes.
     pub refusals: Refusals,
     pub foreign_nodes: ForeignNodes,
+    pub switch: SwitchStatus,
     /// After a bootstrap: the newest protocol that all waiting peers support, and their deadline for joining.
     pub protocol_cap: Mutex<Option<(u16, BootNs)>>,
     /// Requests an immediate reload of the certificate files.

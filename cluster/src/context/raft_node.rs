@@ -21,9 +21,10 @@ use super::silence::Silence;
 use super::slot_requests::SlotRequest;
 use crate::pauses::Pauses;
 use crate::peer::Target;
+use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::raft::LeaderV1;
 use crate::raft::log::Log;
-use crate::raft::machine::{Raft, Shared};
+use crate::raft::machine::{Raft, Shared, needs_switch};
 use crate::raft::network::target;
 use crate::raft::serve::Service;
 use crate::raft::transfers::Transfers;
@@ -43,6 +44,8 @@ pub(crate) enum CommitError {
     Rejected(Box<WriteError>),
     #[error("not committed within {0:?}; check that a majority of the voters is running")]
     Timeout(Duration),
+    #[error("the cluster has not switched to protocol {PROTOCOL_MIN} yet")]
+    BeforeSwitch,
 }
 
 pub(crate) struct RaftNode {
@@ -149,6 +152,12 @@ impl RaftNode {
         self.log.health().is_suspended()
     }
 
+    /// Whether the applied state is below [`PROTOCOL_MIN`], as an old or an empty one is. Once this is false,
+    /// it stays false.
+    pub fn needs_switch(&self) -> bool {
+        needs_switch(&self.shared.replicated.lock().state)
+    }
+
     /// When this node learned that it leads the current term. `None` if it does not lead.
     pub fn elected_at(&self) -> Option<BootNs> {
         // The published role may still be that of an earlier term.
@@ -223,6 +232,19 @@ impl RaftNode {
 
     /// Commits a command that needs no timestamp. Fails unless this node is the leader.
     pub async fn propose(&self, command: Command) -> Result<Outcome, CommitError> {
+        // A new leader is about to commit the switch. An entry before it would be applied by the old rules.
+        let end = Instant::now() + PROPOSE_TIMEOUT;
+        while self.needs_switch() {
+            if !self.is_leader() || Instant::now() >= end {
+                return Err(CommitError::BeforeSwitch);
+            }
+            sleep(PROPOSE_RETRY).await;
+        }
+        self.propose_before_switch(command).await
+    }
+
+    /// Like [`Self::propose`], for the commands that bring a state to [`PROTOCOL_MIN`].
+    pub async fn propose_before_switch(&self, command: Command) -> Result<Outcome, CommitError> {
         let end = Instant::now() + PROPOSE_TIMEOUT;
         loop {
             // A new leader rejects writes until a majority has responded to it, which takes a few

@@ -20,7 +20,7 @@ pub(crate) struct MemberReport {
     pub applied: u64,
     /// The newest protocol version that the member supports.
     pub protocol: u16,
-    /// Its wall clock, from protocol 4.
+    /// Its wall clock. A `kind::PROBE` has none.
     pub wall: Option<UnixMs>,
     pub at: BootNs,
 }

@@ -9,18 +9,20 @@ use std::io;
 use state::codec::{self, Kind};
 use state::snapshot::PartV1;
 
+use crate::raft::machine::switch_offline;
 use crate::raft::snapshot::{Content, Decoder, encode};
 
 const SEPARATOR: &[u8] = b"\xffPART";
 
 /// Checks that the result does not depend on how the file is split into reads, and that a restored state can
-/// be saved and restored again.
+/// be converted, saved and restored again.
 ///
 /// # Panics
 /// If a property does not hold.
 pub fn check(input: &[u8]) {
     assert_eq!(decode(input, 5).ok().map(|it| it.state), decode(input, usize::MAX).ok().map(|it| it.state));
-    let Some(content) = restore(input) else { return };
+    let Some(mut content) = restore(input) else { return };
+    switch_offline(&mut content.state, content.meta.last_log_id.map_or(0, |id| id.index));
     let again = decode(&save(&content), 61).expect("a restored state can be saved and restored again");
     assert_eq!(again.meta, content.meta);
     assert_eq!(again.state.digest(), content.state.digest());
@@ -29,10 +31,11 @@ pub fn check(input: &[u8]) {
 /// The snapshot of an empty state, and those that earlier versions wrote.
 pub fn seeds() -> Vec<Vec<u8>> {
     let empty = save(&Content::default());
-    let files: [&[u8]; 3] = [
+    let files: [&[u8]; 4] = [
         &empty,
         include_bytes!("../../../tests/data/kept/protocol-2/data/raft.snapshot"),
         include_bytes!("../../../tests/data/kept/protocol-3/data/raft.snapshot"),
+        include_bytes!("../../../tests/data/kept/023b0637/data/raft.snapshot"),
     ];
     files.map(unframe).into()
 }

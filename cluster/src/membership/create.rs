@@ -18,7 +18,6 @@ use super::{identity, reverted};
 use crate::blocking::blocking;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
-use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::control::IdentityV1;
 use crate::raft::offline;
 
@@ -94,16 +93,15 @@ async fn commit_first_entries(context: &Context, raft_node: &RaftNode) -> Result
         secret: SecretKey::new(context.random().to_le_bytes()),
         founder: Member { name: context.file.name.clone(), address: context.file.cluster.advertise.clone() },
     };
-    let Outcome::Bootstrapped(_) = raft_node.propose(command).await.map_err(not_committed)? else {
+    let Outcome::Bootstrapped(_) = raft_node.propose_before_switch(command).await.map_err(not_committed)?
+    else {
         // The log already held the entry, but it had not been applied since the restart.
         return Err(BootstrapError::AlreadyMember { cluster_id: raft_node.cluster_id });
     };
 
     // Nodes that join must support this protocol.
-    let protocol = context.protocol_target();
-    if protocol > PROTOCOL_MIN {
-        raft_node.propose(Command::SetProtocol(protocol)).await.map_err(not_committed)?;
-    }
+    let switch = Command::SetProtocol(context.protocol_target());
+    raft_node.propose_before_switch(switch).await.map_err(not_committed)?;
 
     tracing::info!(cluster = format!("{:032x}", raft_node.cluster_id), "cluster created");
     Ok(())

@@ -118,7 +118,7 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
     let leads = || raft_node.role.borrow().leading == Some(term);
 
     // Apply all entries of earlier leaders first, so that a finished operation is not restarted.
-    while leads() && !caught_up_with_the_log(raft_node).await {
+    while leads() && (raft_node.needs_switch() || !caught_up_with_the_log(raft_node).await) {
         sleep(POLL_INTERVAL).await;
     }
 

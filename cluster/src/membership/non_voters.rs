@@ -17,9 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::protocol::{Feature, ProtocolVersion};
 use futures_util::future::join_all;
-use state::UPGRADE_ALL;
 use state::command::{Command, Member, Outcome};
 use state::ids::RaftId;
 use state::members::{Members, NonVoterRefusal};
@@ -42,12 +40,6 @@ const LEAVE_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves a join request on the leader.
 pub(super) async fn admit(context: &Context, raft_node: &RaftNode, member: Member) -> JoinResponseV1 {
-    if !raft_node.shared.replicated.lock().state.protocol().supports(Feature::NonVoters) {
-        return JoinResponseV1::Refused(format!(
-            "nodes of an older version do not support non-voters: {UPGRADE_ALL}"
-        ));
-    }
-
     let name = member.name.clone();
     let checked = if context.file.cluster.peers.contains_key(&name) {
         Err(NonVoterRefusal::NameOfVoter)

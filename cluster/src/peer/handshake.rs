@@ -12,15 +12,18 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use config::ids::NodeName;
-use config::protocol::FIRST_PROTOCOL;
 use state::ids::RaftId;
 
 use super::{Identity, Lane, Target};
 use crate::tls::NameError;
 
-/// The oldest protocol version that this build supports. Stored data of protocol 1 is still read, but its
-/// probes and reports have other layouts, so its nodes are rejected.
-pub const PROTOCOL_MIN: u16 = 2;
+/// The oldest protocol version at which this build runs. Stored data of an older one is converted by a log
+/// entry: see `replica::protocol_switch`.
+pub const PROTOCOL_MIN: u16 = 11;
+
+/// How to upgrade a cluster whose nodes do not support [`PROTOCOL_MIN`].
+pub(crate) const UPGRADE_PATHS: &str = "stop all nodes and upgrade them together, or first upgrade every \
+    node to 0.6.0, without `cluster.protocol_max`, and let the cluster switch to protocol 11";
 
 const HELLO_VERSION: u8 = 1;
 
@@ -40,12 +43,12 @@ pub(crate) struct HelloV1 {
 pub(crate) enum HandshakeError {
     #[error("malformed hello: {0}")]
     Malformed(&'static str),
-    /// The peer is limited to protocol 1.
+    /// The peer does not support [`PROTOCOL_MIN`]. Both nodes log the message, so it names the older one.
     #[error(
-        "the peer supports only protocol 1, which has no rolling upgrade: stop all nodes, upgrade all of \
-         them, then start them again"
+        "node {name} supports protocols only up to {protocol_max}, and cannot run beside a version that \
+         needs {PROTOCOL_MIN}: {UPGRADE_PATHS}"
     )]
-    Protocol1,
+    TooOld { name: NodeName, protocol_max: u16 },
     /// No protocol version in common.
     #[error(
 "the peer supports protocols {} to {}, this node {} to {}: upgrade the older node, or remove its \
@@ -189,8 +192,8 @@ impl HelloV1 {
     }
 
     fn check_common(&self, me: &Identity) -> Result<u16, HandshakeError> {
-        if self.protocol == (FIRST_PROTOCOL, FIRST_PROTOCOL) {
-            return Err(HandshakeError::Protocol1);
+        if self.protocol.1 < PROTOCOL_MIN {
+            return Err(HandshakeError::TooOld { name: self.name.clone(), protocol_max: self.protocol.1 });
         }
 
         let theirs = self.protocol;
@@ -248,8 +251,8 @@ mod tests {
 
     #[test]
     fn the_layout_never_changes() {
-        let released = Identity { protocol_max: 4, ..identity("n1", Some(0x0a), Some(7)) };
-        let hello = HelloV1::of(&released, Lane::Quota);
+        let hello =
+            HelloV1 { protocol: (2, 4), ..HelloV1::of(&identity("n1", Some(0x0a), Some(7)), Lane::Quota) };
         let mut golden = vec![1, 2, 0, 4, 0, 4, 1, 0x0a];
         golden.extend([0; 15]);
         golden.extend([1, 7, 0, 0, 0, 0, 0, 0, 0, 2, b'n', b'1']);
@@ -297,17 +300,20 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_is_refused_and_the_second_is_accepted() {
+    fn only_the_previous_release_is_accepted_and_older_ones_are_told_how_to_upgrade() {
         let me = identity("n1", Some(1), Some(1));
         let mut hello = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
-        hello.protocol = (1, 1);
-        assert_eq!(hello.check_caller(&me, anyone), Err(HandshakeError::Protocol1));
-        assert_eq!(
-            hello.check_server(&me, &target("n2", None), Lane::Raft, anyone),
-            Err(HandshakeError::Protocol1)
-        );
-        hello.protocol = (1, 3);
-        assert_eq!(hello.check_caller(&me, anyone), Ok(3));
+        for protocol in [(1, 1), (1, 3), (2, 10)] {
+            hello.protocol = protocol;
+            let too_old = HandshakeError::TooOld { name: name("n2"), protocol_max: protocol.1 };
+            let message = too_old.to_string();
+            assert!(message.contains("stop all nodes") && message.contains("to 0.6.0"), "{message}");
+            assert_eq!(hello.check_caller(&me, anyone), Err(too_old.clone()));
+            assert_eq!(hello.check_server(&me, &target("n2", None), Lane::Raft, anyone), Err(too_old));
+        }
+
+        hello.protocol = (2, 11);
+        assert_eq!(hello.check_caller(&me, anyone), Ok(11));
     }
 
     #[test]

@@ -156,7 +156,13 @@ mod tests {
 
     fn caller(name: &str, is_non_voter: bool) -> Caller {
         let name = NodeName::parse(name).expect("valid");
-        Caller { name, raft_id: None, address: ([127, 0, 0, 1], 1).into(), protocol: 4, is_non_voter }
+        Caller {
+            name,
+            raft_id: None,
+            address: ([127, 0, 0, 1], 1).into(),
+            protocol: state::PROTOCOL_MAX,
+            is_non_voter,
+        }
     }
 
     #[test]

@@ -246,7 +246,11 @@ impl Acceptor {
 
         // The service decides which names a non-voter may use.
         let check_name = |name: &_| if has_shared_certificate { Ok(()) } else { certified.check(name) };
-        let protocol = hello.check_caller(me, check_name)?;
+        let protocol = hello.check_caller(me, check_name);
+        if matches!(protocol, Err(HandshakeError::TooOld { .. })) && !is_non_voter {
+            self.service.observe_old_peer(&hello.name);
+        }
+        let protocol = protocol?;
 
         let HelloV1 { name, raft_id, lane, .. } = hello;
         let caller = Caller { name, raft_id, address: peer, protocol, is_non_voter };

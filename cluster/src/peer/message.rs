@@ -12,6 +12,10 @@
 //!
 //! A struct here is never edited after a release; a change is a new struct with the next number, used from a
 //! new protocol on. `released.rs` checks that.
+//!
+//! This version never sends [`kind::ASK`], [`kind::ASK_V2`], [`kind::ASK_V3`] or [`kind::PROBE`]. It serves
+//! them because 0.6.0 chooses the kind by the protocol of its applied state, which is older than the
+//! cluster's while that node catches up.
 
 pub mod accounts;
 pub(crate) mod bootstrap;
@@ -48,10 +52,9 @@ pub mod kind {
     pub const WATCH: u16 = 7;
     /// [`super::raft::LeaderV1`] → `super::raft::LostResponseV1`.
     pub const LOST: u16 = 8;
-    /// A log index → [`super::raft::ClusterTimeV1`], once the receiver has applied that index. From
-    /// protocol 10.
+    /// A log index → [`super::raft::ClusterTimeV1`], once the receiver has applied that index.
     pub const CLUSTER_TIME: u16 = 9;
-    /// [`super::raft::WatchV2`] → `super::raft::WatchResponseV2`. From protocol 11.
+    /// [`super::raft::WatchV2`] → `super::raft::WatchResponseV2`.
     pub const WATCH_V2: u16 = 10;
     /// [`super::quota::LeaseRequestV1`] → `super::quota::LeaseResponseV1`.
     pub const ASK: u16 = 16;
@@ -63,16 +66,13 @@ pub mod kind {
     pub const ACCOUNTS: u16 = 19;
     /// Nothing → `super::accounts::AccountResponseV1`. Sets the calendar back to the voters' clocks.
     pub const SET_BACK: u16 = 20;
-    /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`. Replaces [`ASK`] from
-    /// protocol 5.
+    /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`.
     pub const ASK_V2: u16 = 21;
-    /// `super::rate_shares::LeaseRequestV2` → `super::draws::LeaseResponseV3`. Replaces [`ASK_V2`] from
-    /// protocol 9.
+    /// `super::rate_shares::LeaseRequestV2` → `super::draws::LeaseResponseV3`.
     pub const ASK_V3: u16 = 22;
     /// [`state::draws::DrawReport`] and [`state::draws::ReportPace`] → `super::draws::DrawResponseV1`.
     pub const DRAWS: u16 = 23;
-    /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`. Replaces [`ASK_V3`] from
-    /// protocol 10.
+    /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`.
     pub const ASK_V4: u16 = 24;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
@@ -82,8 +82,8 @@ pub mod kind {
     pub const PROBE: u16 = 34;
     /// [`super::members::MembersV1`] → `super::members::MembersResponseV1`.
     pub const MEMBERS: u16 = 35;
-    /// Nothing → the names of the issuers whose last refresh failed; before protocol 4, nothing. Requests a
-    /// JWKS refresh, because a token has an unknown key ID.
+    /// Nothing → the names of the issuers whose last refresh failed. Requests a JWKS refresh, because a
+    /// token has an unknown key ID.
     pub const JWKS_REFRESH: u16 = 36;
     /// [`state::keyring::KeyringChange`] → `super::control::ApplyResponseV1`.
     pub const KEYRING: u16 = 37;
@@ -101,14 +101,13 @@ pub mod kind {
     pub const TENANTS: u16 = 42;
     /// An admin API query → its response. Both are opaque to this crate, except in `replica::tenant_update`.
     pub const PEER_QUERY: u16 = 43;
-    /// [`super::accounts::ProbeV2`] → `super::control::ProbeResponseV1`. Replaces [`PROBE`] from protocol 4.
+    /// [`super::accounts::ProbeV2`] → `super::control::ProbeResponseV1`.
     pub const PROBE_V2: u16 = 44;
     /// Nothing → [`state::calendar::VoterClocks`], or `None` if the receiver is not the leader.
     pub const CLOCKS: u16 = 45;
-    /// Like [`JOIN`], for a non-voter. From protocol 4.
+    /// Like [`JOIN`], for a non-voter.
     pub const JOIN_NON_VOTER: u16 = 46;
-    /// Nothing → nothing. Asks the leader to remove the calling non-voter, which has drained. From
-    /// protocol 4.
+    /// Nothing → nothing. Asks the leader to remove the calling non-voter, which has drained.
     pub const LEAVE_NON_VOTER: u16 = 47;
     /// Nothing → `super::control::StaysV1`.
     pub const STAYS: u16 = 48;
@@ -117,12 +116,11 @@ pub mod kind {
     pub const RELAY: u16 = 50;
     /// `super::members::IsMemberV1` → `super::members::IsMemberResponseV1`.
     pub const KNOWN: u16 = 56;
-    /// Nothing → `super::bootstrap::BootstrapStateV1`. Only sent to a node without a cluster. Older releases
-    /// reject it.
+    /// Nothing → `super::bootstrap::BootstrapStateV1`. Only sent to a node without a cluster.
     pub const BOOTSTRAP: u16 = 57;
     /// [`state::contracts::ContractChunk`] → `super::control::ApplyResponseV1`.
     pub const CONTRACT: u16 = 60;
-    /// Nothing → the `cluster.advertise` of the receiver's node file. Older releases reject it.
+    /// Nothing → the `cluster.advertise` of the receiver's node file.
     pub const ADVERTISED: u16 = 61;
     /// [`state::certificates::CertificateChange`] → `super::control::ApplyResponseV1`.
     pub const CERTIFICATES: u16 = 62;

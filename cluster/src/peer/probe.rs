@@ -1,8 +1,7 @@
 //! Finds out which cluster a peer belongs to.
 //!
 //! A probe uses a connection of its own, so that its result is not a link's cached failure. It presents no
-//! cluster ID, so a member of any cluster completes the handshake, and every release states its cluster ID in
-//! the hello.
+//! cluster ID, so a member of any cluster completes the handshake, and states its cluster ID in the hello.
 
 use std::io;
 use std::time::Duration;
@@ -160,8 +159,7 @@ async fn bootstrap_state(wire: &mut Wire, protocol_max: u16) -> Result<PeerState
     wire.push(&Frame::Request { id: 0, kind: kind::BOOTSTRAP, payload: Bytes::new() })?;
     let payload = match wire.next().await? {
         Frame::Response { payload, .. } => payload,
-        // A release without this message kind. Its hello had no cluster ID.
-        Frame::Refusal { .. } => return Ok(PeerState::Empty { protocol_max }),
+        Frame::Refusal { reason, .. } => return Err(ProbeError::Rejected(reason)),
         _ => return Err(ProbeError::Malformed),
     };
     Ok(match codec::decode(&payload).map_err(|_| ProbeError::Malformed)? {

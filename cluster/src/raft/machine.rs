@@ -30,6 +30,7 @@ use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
 use super::types::{Local, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, term};
 use crate::blocking::{drop_after_readers, drop_in_background};
+use crate::peer::handshake::PROTOCOL_MIN;
 
 /// The Raft core.
 pub type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -53,6 +54,11 @@ impl Replicated {
     /// Index of the last applied entry. Also 0 if there is none.
     pub fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index)
+    }
+
+    /// See [`old_protocol`].
+    pub fn old_protocol(&self) -> Option<u16> {
+        old_protocol(&self.state)
     }
 
     /// A copy-on-write clone of the state, with its log position.
@@ -197,6 +203,23 @@ impl Machine {
                 "a log entry was slow to apply, which delays heartbeats and requests"
             );
         }
+    }
+}
+
+/// Whether `state` is below the protocol at which this version runs. An empty state is too.
+pub(crate) fn needs_switch(state: &State) -> bool {
+    state.protocol() < PROTOCOL_MIN
+}
+
+/// The protocol of a state that needs the switch and is not empty.
+pub(crate) fn old_protocol(state: &State) -> Option<u16> {
+    (state.cluster_id().is_some() && needs_switch(state)).then(|| state.protocol())
+}
+
+/// Converts a copy of a state that no log continues. `index` is that of its last entry.
+pub(crate) fn switch_offline(state: &mut State, index: u64) {
+    if needs_switch(state) {
+        state.apply(index, 0, &Command::SetProtocol(PROTOCOL_MIN));
     }
 }
 

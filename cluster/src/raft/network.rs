@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
-use config::protocol::{Feature, ProtocolVersion};
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -91,9 +90,7 @@ impl LocalNode {
     /// Whether another append may follow while the entries after index `after`, up to and including
     /// `through`, are in flight.
     fn may_pipeline(&self, after: u64, through: u64) -> bool {
-        let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
-        let protocol = shared.replicated.lock().state.protocol();
-        protocol.supports(Feature::Pipelining) && log.size_between(after, through).bytes < PIPELINE_BYTES_MAX
+        self.log.as_ref().is_some_and(|log| log.size_between(after, through).bytes < PIPELINE_BYTES_MAX)
     }
 
     /// The timeout of an append of the entries after index `after`, up to and including `through`. Those after

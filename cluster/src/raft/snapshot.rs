@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use world::bounds::SizeBound;
 use world::{HISTORY, ReadFile, TempFile, World};
 
+use super::machine::old_protocol;
 use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::blocking::{blocking, blocking_cancellable, drop_in_background};
 
@@ -177,7 +178,15 @@ impl SnapshotStore {
 
     /// Writes `content` unless the file holds a newer snapshot, and returns the current snapshot. Dropping
     /// the future aborts the write and removes the temporary file.
+    ///
+    /// # Errors
+    /// The disk failed, or `InvalidData` for the state of an old protocol, which this version can only read.
     pub async fn store(&self, content: Content) -> io::Result<Snapshot> {
+        if let Some(protocol) = old_protocol(&content.state) {
+            let text = format!("this version cannot write a snapshot of protocol {protocol}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+
         let meta = content.meta.clone();
         let disk = self.world.disk.clone();
         let write = blocking_cancellable(&self.world, move |expected| {

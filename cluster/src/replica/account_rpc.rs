@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use config::protocol::Feature;
 use state::accounts::{AccountCommand, AccountOutcome};
 use state::codec;
 use state::leader::AccountRequest;
@@ -10,7 +9,7 @@ use state::lease::LeaseError;
 use state::proposal::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::change::{await_activation, too_old};
+use super::change::{await_activation, reject_old_state};
 use super::views::publish;
 use super::{calendar, lease_rpc};
 use crate::context::Context;
@@ -35,18 +34,9 @@ pub(crate) enum Proposal {
     SetBack,
 }
 
-fn is_supported(raft_node: &RaftNode, proposal: &Proposal) -> bool {
-    let since = if let Proposal::Command(command) = proposal {
-        command.protocol()
-    } else {
-        Feature::Accounts.since()
-    };
-    raft_node.shared.replicated.lock().state.protocol() >= since
-}
-
 /// One attempt.
 pub(super) async fn send(context: &Context, proposal: Proposal) -> Result<CommittedV1, LeaseError> {
-    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    let raft_node = lease_rpc::switched_node(context)?;
     if raft_node.is_leader() {
         return commit(context, &raft_node, proposal).await;
     }
@@ -63,10 +53,7 @@ pub(super) async fn send(context: &Context, proposal: Proposal) -> Result<Commit
 /// Retries until the proposal is committed, then waits for this node's view to show it.
 pub(super) async fn propose(context: &Context, proposal: Proposal) -> Result<CommittedV1, ProposeError> {
     let raft_node = context.raft_node().ok_or(ProposeError::NoLeader)?;
-    if !is_supported(&raft_node, &proposal) {
-        let is_void = matches!(proposal, Proposal::Command(AccountCommand::Void(..)));
-        return Err(too_old(if is_void { "voiding grants" } else { "calendar quotas" }));
-    }
+    reject_old_state(context)?;
     if matches!(&proposal, Proposal::Command(command) if !command.is_within_limits()) {
         return Err(ProposeError::Rejected(
             "the request has too many accounts, or a name that is too long".into(),
@@ -115,11 +102,6 @@ async fn commit(
     raft_node: &RaftNode,
     proposal: Proposal,
 ) -> Result<CommittedV1, LeaseError> {
-    // Older nodes could not decode the entry.
-    if !is_supported(raft_node, &proposal) {
-        return Err(LeaseError::NotLeader);
-    }
-
     let request = match proposal {
         Proposal::Command(command) => AccountRequest::Command(command),
         Proposal::SetBack => {

@@ -90,9 +90,7 @@ impl Replica {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn mark_delivered(&self, marks: Vec<Delivered>) -> Result<(), ProposeError> {
-        self.propose_accounts(Proposal::Command(AccountCommand::delivered(marks, self.view().protocol)))
-            .await
-            .map(drop)
+        self.propose_accounts(Proposal::Command(AccountCommand::MarkDelivered(marks))).await.map(drop)
     }
 
     /// Sets a calendar that is ahead of the voters' clocks back to them. Returns the members that have not

@@ -4,9 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
-use state::UPGRADE_ALL;
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
@@ -68,42 +65,12 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    fn has_amounts_or_anchor(&self) -> bool {
-        match self {
-            Self::TenantUpdate(update) => update.set.needs_v2(),
-            change => matches!(change, Self::Tenants(TenantsChange::SetV2(_))),
-        }
-    }
-
-    fn needs_billing(&self) -> bool {
-        match self {
-            Self::TenantUpdate(update) => update.set.needs_billing(),
-            change => matches!(change, Self::Tenants(change) if change.needs_billing()),
-        }
-    }
-
     fn is_conditional_update(&self) -> bool {
         match self {
             Self::Tenants(TenantsChange::Merge(updates)) => {
                 updates.iter().any(|update| update.expected.is_some())
             }
             change => matches!(change, Self::TenantUpdate(TenantUpdate { expected: Some(_), .. })),
-        }
-    }
-
-    /// A configuration is checked before it is proposed, together with its keys.
-    fn has_extended_tenant_id(&self) -> bool {
-        match self {
-            Self::Keyring(change) => change.tenant().is_some_and(TenantId::is_extended),
-            Self::Tenants(change) => change.ids().into_iter().any(TenantId::is_extended),
-            Self::TenantUpdate(update) => update.set.id.is_extended(),
-            Self::Document(_)
-            | Self::Confirm(_)
-            | Self::Record(_)
-            | Self::Contract(_)
-            | Self::PurgeCache(_)
-            | Self::EndpointSets { .. }
-            | Self::Certificates(_) => false,
         }
     }
 }
@@ -132,11 +99,10 @@ pub(crate) enum Attempt {
 
 /// Proposes `change` until the result is known.
 pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<Applied, ProposeError> {
-    let Some(raft_node) = context.raft_node() else {
+    if context.raft_node().is_none() {
         return Err(ProposeError::Rejected(NO_CLUSTER.to_owned()));
-    };
-    let protocol = raft_node.shared.replicated.lock().state.protocol();
-    check_supported(&change, protocol)?;
+    }
+    reject_old_state(context)?;
 
     // The audited action waits for its entry.
     let within = if matches!(change, Change::Record(_)) { AUDIT_TIMEOUT } else { PROPOSE_TIMEOUT };
@@ -161,51 +127,12 @@ pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<App
     Err(if may_be_committed { ProposeError::Unknown } else { ProposeError::NoLeader })
 }
 
-/// Rejects a change that needs a newer protocol than the cluster's.
-fn check_supported(change: &Change, protocol: u16) -> Result<(), ProposeError> {
-    if !protocol.supports(Feature::TenantRecords)
-        && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_))
-    {
-        return Err(too_old("tenant records"));
+/// A change must not wait for a pending switch, because it was prepared against a view without the state.
+pub(super) fn reject_old_state(context: &Context) -> Result<(), ProposeError> {
+    match context.lifecycle.switch.pending(context.world.clock.boot()) {
+        Some(pending) => Err(ProposeError::Rejected(pending.to_string())),
+        None => Ok(()),
     }
-    if !protocol.supports(Feature::TenantAmounts) && change.has_amounts_or_anchor() {
-        return Err(too_old("tenant records with amounts or a billing anchor"));
-    }
-    if !protocol.supports(Feature::Subscriptions)
-        && matches!(change, Change::Tenants(TenantsChange::ClosePeriod(_)))
-    {
-        return Err(too_old("closed periods"));
-    }
-    if !protocol.supports(Feature::Billing) && change.needs_billing() {
-        return Err(too_old("soft limits, billing anchors with a time, suspensions and scheduled changes"));
-    }
-
-    if !protocol.supports(Feature::Contracts) && matches!(change, Change::Contract(_)) {
-        return Err(too_old("contracts"));
-    }
-    if !protocol.supports(Feature::Certificates) && matches!(change, Change::Certificates(_)) {
-        return Err(too_old("stored certificates"));
-    }
-    if !protocol.supports(Feature::EndpointSets) && matches!(change, Change::EndpointSets { .. }) {
-        return Err(too_old("endpoint sets"));
-    }
-    if !protocol.supports(Feature::CachePurges) && matches!(change, Change::PurgeCache(_)) {
-        return Err(too_old("purging the cache"));
-    }
-    if !protocol.supports(Feature::KeyLifecycle)
-        && matches!(change, Change::Keyring(KeyringChange::Edit(..) | KeyringChange::RevokeSecret(_)))
-    {
-        return Err(too_old("pausing an API key, revoking its secret, or changing its scopes or expiry"));
-    }
-    if !protocol.supports(Feature::MillionTenants)
-        && matches!(change, Change::Keyring(KeyringChange::RevokeKeys { .. }))
-    {
-        return Err(too_old("revoking a tenant's API keys in parts"));
-    }
-    if !protocol.supports(Feature::ExtendedTenantIds) && change.has_extended_tenant_id() {
-        return Err(too_old(TenantId::EXTENDED));
-    }
-    Ok(())
 }
 
 async fn attempt(context: &Context, change: &Change) -> Attempt {
@@ -215,10 +142,6 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
     // An entry that a leader accepts without a quorum may be committed when the others return, long after the
     // operator has given up.
     if !context.quorum().is_held() {
-        return Attempt::NotDone;
-    }
-    // Every leader upgrades from protocol 1 at once.
-    if !raft_node.shared.replicated.lock().state.protocol().supports(Feature::ChangeNotes) {
         return Attempt::NotDone;
     }
 
@@ -232,18 +155,6 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
     let Ok(response) = context.peers.call(&leader, Lane::Control, kind, payload.into(), within).await else {
         return Attempt::Unknown;
     };
-
-    if let Change::TenantUpdate(update) = change
-        && response == tenant_update::UNSUPPORTED
-    {
-        if change.is_conditional_update() {
-            let text =
-                "the leader runs an older version, which cannot check a tenant's version: upgrade all nodes";
-            return Attempt::Refused(text.to_owned());
-        }
-        let merged = Change::Tenants(tenant_update::merge_locally(&raft_node, update));
-        return Box::pin(attempt(context, &merged)).await;
-    }
 
     match codec::decode(&response) {
         Ok(ApplyResponseV1::Applied { revision, unconfirmed, incomplete }) => {
@@ -390,11 +301,6 @@ async fn attempt_commit(context: &Context, raft_node: &RaftNode, command: Comman
     }
 }
 
-/// The error for a feature that the cluster's protocol does not support yet.
-pub(super) fn too_old(what: &str) -> ProposeError {
-    ProposeError::Rejected(format!("nodes of an older version do not support {what}: {UPGRADE_ALL}"))
-}
-
 /// Claims an idempotency key, or records the outcome of its request.
 pub(crate) async fn change_idempotency(
     context: &Context,
@@ -406,9 +312,6 @@ pub(crate) async fn change_idempotency(
     while Instant::now() < deadline {
         let Some(raft_node) = context.raft_node() else { return Err(ProposeError::NoLeader) };
         let protocol = raft_node.shared.replicated.lock().state.protocol();
-        if !protocol.supports(Feature::IdempotencyKeys) {
-            return Err(too_old("idempotency keys"));
-        }
         if raft_node.shared.replicated.lock().state.has_no_legacy_record(&change) {
             return Ok(IdempotencyStatus::Accepted);
         }
@@ -417,14 +320,12 @@ pub(crate) async fn change_idempotency(
             sleep(RETRY_INTERVAL).await;
             continue;
         }
-        let change =
-            change.clone().for_protocol(protocol).ok_or_else(|| too_old("purging idempotency records"))?;
         if !may_be_committed && context.quorum().is_lost() {
             return Err(ProposeError::NoLeader);
         }
 
         let response = if raft_node.is_leader() {
-            change_idempotency_on_leader(&raft_node, change).await
+            change_idempotency_on_leader(&raft_node, change.clone()).await
         } else if let Some(leader) = raft_node.leader() {
             let payload = codec::encode(&change).into();
             let response =
@@ -577,8 +478,6 @@ fn activation_status(
 
 #[cfg(test)]
 mod tests {
-    use state::keyring::{RevocationScope, RevocationTarget};
-
     use super::*;
 
     #[test]
@@ -595,20 +494,6 @@ mod tests {
         ] {
             let expiry = stale_lease_expiry(at(100), elected_at.map(at), probed_at.map(at));
             assert_eq!(Duration::from_nanos(expiry.since(at(100))).as_secs(), wait_s, "{case}");
-        }
-    }
-
-    #[test]
-    fn changes_with_an_extended_tenant_id_are_recognized() {
-        for (text, expected) in [("acme", false), ("Acme Ltd", true)] {
-            let tenant = TenantId::parse(text).expect("a tenant");
-            let target = RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant.clone()) };
-            let restore = Change::Keyring(KeyringChange::Restore(target));
-            assert_eq!(restore.has_extended_tenant_id(), expected);
-            assert_eq!(
-                Change::Tenants(TenantsChange::Remove(vec![tenant])).has_extended_tenant_id(),
-                expected
-            );
         }
     }
 }

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::protocol::{Feature, ProtocolVersion};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use state::codec;
@@ -32,9 +31,6 @@ pub(super) async fn adopt(context: &Context, raft_node: &RaftNode) {
 
     let adopting = async {
         wait_until_applied(raft_node, index).await;
-        if !raft_node.shared.replicated.lock().state.protocol().supports(Feature::ClockHandover) {
-            return;
-        }
 
         let voters = raft_node.other_voters().into_iter();
         let mut readings: FuturesUnordered<_> =

@@ -24,8 +24,9 @@ pub(crate) async fn run(raft_node: Arc<RaftNode>, snapshot_after_entries: u64) {
         let (snapshot_index, snapshot_bytes) = snapshots.index_and_size();
         let retention = Retention::new(snapshot_bytes, snapshot_after_entries);
 
-        let is_due = snapshots.is_damaged()
+        let is_wanted = snapshots.is_damaged()
             || raft_node.log.size_between(snapshot_index, index).reaches(retention.snapshot_after);
+        let is_due = is_wanted && !raft_node.needs_switch();
         if is_due && trigger.snapshot().await.is_err() {
             return;
         }

@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::protocol::{Feature, ProtocolVersion};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use state::codec;
@@ -74,8 +73,8 @@ const ELECTION_RETRY: Duration = Duration::from_millis(300);
 /// The other voters are queried periodically even while the leader is healthy, so that connections are open
 /// for an election.
 const KEEP_OPEN_EVERY: Duration = Duration::from_secs(30);
-/// Retry interval for a leader of an older version that does not support the poll.
-const UNSUPPORTED_RETRY: Duration = Duration::from_secs(5);
+/// Retry interval for a leader that rejects the poll.
+const REJECTED_RETRY: Duration = Duration::from_secs(5);
 
 /// A decaying maximum of recent response delays, from which timeouts are derived.
 #[derive(Clone, Copy, Debug, Default)]
@@ -212,13 +211,12 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
                 // A delay beyond the timeout means that this node itself was paused.
                 leader_delay.observe(began.elapsed().saturating_sub(held).min(late));
 
-                let protocol = raft_node.shared.replicated.lock().state.protocol();
                 let appends = raft_node.received_appends.borrow().count.wrapping_sub(appends_before);
-                hold = next_hold(protocol, leader_delay, stalls, appends);
+                hold = next_hold(leader_delay, stalls, appends);
                 continue;
             }
-            PollResult::Unknown => {
-                sleep(UNSUPPORTED_RETRY).await;
+            PollResult::Rejected => {
+                sleep(REJECTED_RETRY).await;
                 continue;
             }
             PollResult::Resigned => "it stepped down".to_owned(),
@@ -252,13 +250,9 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
 }
 
 /// The hold of the poll after a successful one, during which `appends` have arrived.
-fn next_hold(protocol: u16, leader_delay: Delay, stalls: Stalls, appends: u32) -> Hold {
+fn next_hold(leader_delay: Delay, stalls: Stalls, appends: u32) -> Hold {
     let is_healthy = leader_delay.0 <= NEAR_DELAY_MAX && stalls.is_empty();
-    if is_healthy && protocol.supports(Feature::ExtendedWatch) {
-        Hold::extended(appends)
-    } else {
-        Hold::Plain
-    }
+    if is_healthy { Hold::extended(appends) } else { Hold::Plain }
 }
 
 /// Polls the leader once more, and returns whether that fails too. A broken connection does so at once,
@@ -436,14 +430,13 @@ mod tests {
     }
 
     #[test]
-    fn appends_answer_the_poll_only_for_a_near_and_steady_leader_of_protocol_11() {
+    fn appends_answer_the_poll_only_for_a_near_and_steady_leader() {
         let near = Delay(Duration::from_millis(2));
         let steady = Stalls::default();
 
-        assert_eq!(next_hold(11, near, steady, 9), Hold::extended(9));
-        assert_eq!(next_hold(10, near, steady, 9), Hold::Plain);
-        assert_eq!(next_hold(11, Delay(Duration::from_millis(80)), steady, 9), Hold::Plain);
-        assert_eq!(next_hold(11, near, Stalls(0b100), 9), Hold::Plain);
+        assert_eq!(next_hold(near, steady, 9), Hold::extended(9));
+        assert_eq!(next_hold(Delay(Duration::from_millis(80)), steady, 9), Hold::Plain);
+        assert_eq!(next_hold(near, Stalls(0b100), 9), Hold::Plain);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Sends this node's lease batches, draw reports and session registrations to the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::protocol::{Feature, ProtocolVersion};
 use state::codec;
 use state::command::Register;
 use state::draws::{DrawReport, ReportPace};
@@ -13,42 +13,30 @@ use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
-use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
+use crate::peer::message::draws::DrawResponseV1;
 use crate::peer::message::kind;
 use crate::peer::message::over_limit::{LeaseRequestV3, LeaseResponseV4};
-use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, RegisterResponseV1, RegisterV1};
-use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
+use crate::peer::message::quota::{RegisterResponseV1, RegisterV1};
 use crate::peer::{CallError, Lane};
 
 /// The gateway times out long before this.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Fails until the switch, because this node serves no client before it.
+pub(super) fn switched_node(context: &Context) -> Result<Arc<RaftNode>, LeaseError> {
+    context.raft_node().filter(|raft_node| !raft_node.needs_switch()).ok_or(LeaseError::Unreachable)
+}
+
 pub(crate) async fn request_leases(
     context: &Context,
     batch: LeaseRequest,
 ) -> Result<LeaseResponse, LeaseError> {
-    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    let raft_node = switched_node(context)?;
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, batch, reply)).await;
     }
-
-    // The newest form of the RPC that the cluster's protocol supports.
-    let protocol = raft_node.shared.replicated.lock().state.protocol();
-    if protocol.supports(Feature::OverLimitKeys) {
-        let request = codec::encode(&LeaseRequestV3::from(batch));
-        return call::<LeaseResponseV4>(context, &raft_node, kind::ASK_V4, request).await?.into();
-    }
-    if protocol.supports(Feature::Draws) {
-        let request = codec::encode(&LeaseRequestV2::from(batch));
-        return call::<LeaseResponseV3>(context, &raft_node, kind::ASK_V3, request).await?.into();
-    }
-    if protocol.supports(Feature::RateShares) {
-        let request = codec::encode(&LeaseRequestV2::from(batch));
-        return call::<LeaseResponseV2>(context, &raft_node, kind::ASK_V2, request).await?.into();
-    }
-    let response: LeaseResponseV1 =
-        call(context, &raft_node, kind::ASK, codec::encode(&LeaseRequestV1::from(&batch))).await?;
-    response.into()
+    let request = codec::encode(&LeaseRequestV3::from(batch));
+    call::<LeaseResponseV4>(context, &raft_node, kind::ASK_V4, request).await?.into()
 }
 
 pub(crate) async fn report_draws(
@@ -56,7 +44,7 @@ pub(crate) async fn report_draws(
     report: DrawReport,
     pace: ReportPace,
 ) -> Result<(), LeaseError> {
-    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    let raft_node = switched_node(context)?;
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Draws(raft_node.raft_id, report, pace, reply)).await;
     }
@@ -67,7 +55,7 @@ pub(crate) async fn report_draws(
 
 /// Registers a session of this node.
 pub(crate) async fn register(context: &Context, nonce: u128) -> Result<SessionId, LeaseError> {
-    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
+    let raft_node = switched_node(context)?;
     if raft_node.is_leader() {
         let register = Register { node: raft_node.raft_id, nonce };
         return raft_node.call_slot(|reply| SlotRequest::Register(register, reply)).await;

@@ -228,14 +228,10 @@ impl StartupFiles {
 
 fn effective_protocol_max(file: &NodeFile) -> Result<u16, Fatal> {
     let protocol_max = file.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
-    if protocol_max < PROTOCOL_MIN {
-        tracing::warn!("cluster.protocol_max {protocol_max} is no longer supported; using {PROTOCOL_MIN}");
-    }
-
-    let protocol_max = protocol_max.max(PROTOCOL_MIN);
-    if protocol_max > PROTOCOL_MAX {
+    if !(PROTOCOL_MIN..=PROTOCOL_MAX).contains(&protocol_max) {
         return Err(Fatal::Setup(format!(
-            "cluster.protocol_max is {protocol_max}, but this version supports at most {PROTOCOL_MAX}"
+            "cluster.protocol_max is {protocol_max}, but this version supports at least {PROTOCOL_MIN} and \
+             at most {PROTOCOL_MAX}"
         )));
     }
     Ok(protocol_max)
@@ -302,7 +298,10 @@ async fn start(
 
     // Only the stored configuration shows whether this node may serve on a full disk.
     if let Some(error) = write_error {
-        if !context.raft_node().is_some_and(|raft_node| has_quorum_loss(&raft_node)) {
+        if !context
+            .raft_node()
+            .is_some_and(|raft_node| !raft_node.needs_switch() && has_quorum_loss(&raft_node))
+        {
             return Err(signal.storage("checking for free space", &error));
         }
         context.disk_health.log_state();
@@ -388,7 +387,12 @@ async fn serve(context: &Arc<Context>, requests: &mut mpsc::Receiver<Request>) {
 async fn work(context: &Arc<Context>, request: Request) {
     match request {
         Request::Bootstrap(options, reply) => {
-            drop(reply.send(create::create_cluster(context, options).await))
+            let created = create::create_cluster(context, options).await;
+            // The caller's next request must find the new cluster in the view.
+            if let Some(raft_node) = context.raft_node().filter(|_| created.is_ok()) {
+                views::publish(context, &raft_node, false);
+            }
+            drop(reply.send(created));
         }
         Request::Apply { json, expected, note, reply } => {
             let change = ConfigChange { json, expected, request_id: context.random(), note };

@@ -72,6 +72,12 @@ impl Serve for PeerService {
         }
     }
 
+    fn observe_old_peer(&self, caller: &NodeName) {
+        if let Some(context) = self.0.upgrade() {
+            context.lifecycle.switch.observe_old_peer(caller, context.world.clock.boot());
+        }
+    }
+
     fn serve(
         &self,
         from: Caller,
@@ -135,7 +141,7 @@ async fn consensus(
         return Err(RpcError::OwnRaftId);
     }
     refuse_removed(&raft_node, id)?;
-    // A follower would take a rejected poll for an older version, and not start an election.
+    // A rejected poll shows that this node is running, so the follower would not start an election.
     if raft_node.is_suspended() && !matches!(kind, kind::WATCH | kind::WATCH_V2) {
         return Err(RpcError::Suspended);
     }

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use world::HISTORY;
 use world::hooks::panic_point;
 
-use super::{calendar, clock_handover};
+use super::{calendar, clock_handover, protocol_switch};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
@@ -115,6 +115,9 @@ impl<'a> Slot<'a> {
             }
         }
 
+        if !protocol_switch::reach_minimum(self.context, self.raft_node, self.term).await {
+            return;
+        }
         if !has_had_quorum {
             clock_handover::adopt(self.context, self.raft_node).await;
         }

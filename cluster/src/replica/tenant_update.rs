@@ -1,15 +1,9 @@
 //! Forwards a partial update of a tenant to the leader.
 //!
-//! Protocol 4 has no message for it, so it travels as an admin API query. Those are JSON, and every release
-//! responds with `null` to a query that it does not know.
+//! It has no message kind of its own, and travels as an admin API query, in JSON.
 
 use serde::{Deserialize, Serialize};
-use state::tenants::{TenantUpdate, TenantsChange};
-
-use crate::context::raft_node::RaftNode;
-
-/// The response of a leader that cannot merge. Any other response is an `ApplyResponseV1`.
-pub(super) const UNSUPPORTED: &[u8] = b"null";
+use state::tenants::TenantUpdate;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -24,18 +18,6 @@ pub(super) fn encode(update: TenantUpdate) -> Vec<u8> {
 /// `None` for any other query.
 pub(super) fn decode(query: &[u8]) -> Option<TenantUpdate> {
     config::json::from_utf8(query).ok().map(|Query::UpdateTenant(update)| update)
-}
-
-/// Merges on this node, for a leader that cannot.
-pub(super) fn merge_locally(raft_node: &RaftNode, update: &TenantUpdate) -> TenantsChange {
-    tracing::warn!(
-        tenant = %update.set.id,
-        "the leader runs an older version, so a simultaneous change of this tenant may be lost; finish the \
-         upgrade"
-    );
-    let state = &raft_node.shared.replicated.lock().state;
-    let document = state.configuration().cloned().unwrap_or_default();
-    TenantsChange::set(vec![update.merge(state.tenants(), &document)])
 }
 
 #[cfg(test)]

@@ -12,8 +12,7 @@
 //! The periodic probes of all nodes are sent at the same instants, and share one confirmation: see
 //! [`read_index`].
 //!
-//! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current
-//! calendar.
+//! A probe also carries the node's wall clock, and the read index includes a current calendar.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,9 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::protocol::{Feature, ProtocolVersion};
 use state::codec;
-use state::command::Command;
 use state::ids::{RaftId, Revision};
 use state::times::{FAILOVER_MAX, ns};
 use state::view::Serving;
@@ -32,22 +29,20 @@ use world::hooks::panic_point;
 use world::{BootNs, HISTORY, MonoNs, UnixMs};
 
 use super::views::publish;
-use super::{calendar, read_index, view_age};
+use super::{calendar, protocol_switch, read_index, view_age};
 use crate::context::Context;
 use crate::context::contact::Renewal;
+use crate::context::pending_switch::PendingSwitch;
 use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, VIEW_LEASE};
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
 use crate::peer::Lane;
-use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
 use crate::raft::log::{WRITE_STALLED, WriteStats};
 use crate::raft::snapshot::Content;
 
-/// A member's reported protocol version is trusted for this long after its last probe.
-const REPORT_VALID_FOR: Duration = Duration::from_secs(2);
 /// Timeout of a linearizable read. Longer than a failover.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// A request for a lease can wait for four writes of its node, and gives up after 2.5 s.
@@ -73,6 +68,7 @@ async fn keep_renewed(context: &Context, raft_node: &RaftNode, began: BootNs) {
     let mut role = raft_node.role.clone();
     let mut changes = context.serving.changes();
     let mut was_held = None;
+    let mut logged_switch = None;
     let mut is_retry = false;
     loop {
         panic_point("view-lease");
@@ -87,7 +83,11 @@ async fn keep_renewed(context: &Context, raft_node: &RaftNode, began: BootNs) {
         }
         context.serving.contact.record(renewal);
         publish(context, raft_node, false);
-        log_quorum(context, context.world.clock.boot().since(began), &mut was_held);
+        let now = context.world.clock.boot();
+        match context.lifecycle.switch.pending(now) {
+            Some(pending) => log_pending_switch(pending, now.since(began), &mut logged_switch),
+            None => log_quorum(context, now.since(began), &mut was_held),
+        }
 
         tokio::select! {
             biased;
@@ -122,6 +122,10 @@ async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
 
     // A new leader may respond to a non-voter whose removal it has not applied yet.
     if !wait_until_applied(context, raft_node, index).await || raft_node.is_removed(raft_node.raft_id) {
+        return Renewal::Lagging;
+    }
+    // A leader of 0.6.0 also confirms a state before the switch.
+    if raft_node.needs_switch() {
         return Renewal::Lagging;
     }
     publish(context, raft_node, false);
@@ -204,6 +208,14 @@ pub(crate) async fn read_current(context: &Context) -> Option<Content> {
     Some(raft_node.shared.replicated.lock().content())
 }
 
+/// Logs why the switch is pending, once that takes longer than an election, and whenever the reason changes.
+fn log_pending_switch(pending: PendingSwitch, age_ns: u64, logged: &mut Option<PendingSwitch>) {
+    if age_ns > ns(FAILOVER_MAX) && logged.as_ref() != Some(&pending) {
+        tracing::warn!("{pending}");
+        *logged = Some(pending);
+    }
+}
+
 /// Logs the loss and recovery of the quorum. `age_ns` is the time since the first probe: a node that has just
 /// started gets one failover time of grace.
 fn log_quorum(context: &Context, age_ns: u64, was_held: &mut Option<bool>) {
@@ -232,7 +244,7 @@ async fn probe(context: &Context, raft_node: &RaftNode, probe: ProbeV1) -> Optio
     let wall = context.world.clock.wall();
     let response = if raft_node.is_leader() {
         let response = serve_probe(context, raft_node, &probe, context.protocol_max(), Some(wall)).await;
-        upgrade_protocol(raft_node, context.protocol_target(), context.world.clock.boot()).await;
+        protocol_switch::upgrade(raft_node, context.protocol_target(), context.world.clock.boot()).await;
         response
     } else {
         send_probe(context, raft_node, probe, wall).await?
@@ -253,15 +265,9 @@ async fn send_probe(
 ) -> Option<ProbeResponseV1> {
     let leader = raft_node.leader()?;
 
-    let protocol = raft_node.shared.replicated.lock().state.protocol();
-    let (kind, payload) = if protocol.supports(Feature::Accounts) {
-        (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
-    } else {
-        (kind::PROBE, codec::encode(&probe))
-    };
-
+    let payload = Bytes::from(codec::encode(&ProbeV2 { probe, wall }));
     let within = probe_timeout(context, raft_node);
-    let response = context.peers.call(&leader, Lane::Control, kind, Bytes::from(payload), within).await;
+    let response = context.peers.call(&leader, Lane::Control, kind::PROBE_V2, payload, within).await;
     codec::decode(&response.ok()?).ok()
 }
 
@@ -314,32 +320,6 @@ fn is_periodic(previous: &MemberReport, report: &MemberReport) -> bool {
 fn is_unable_to_commit(context: &Context, raft_node: &RaftNode) -> bool {
     context.disk_health.tolerates_faults()
         && raft_node.log.commit_stall(context.world.clock.mono()) >= probe_timeout(context, raft_node)
-}
-
-/// Upgrades the cluster's protocol once all members support a newer one. A silent member is assumed to return
-/// with the oldest supported version.
-async fn upgrade_protocol(raft_node: &RaftNode, protocol_max: u16, now: BootNs) {
-    let in_use = raft_node.shared.replicated.lock().state.protocol();
-    if in_use >= protocol_max {
-        return;
-    }
-
-    let members = raft_node.members_and_leaving();
-    let supported = {
-        let served = raft_node.served.lock();
-        let is_recent = |report: &&MemberReport| now.since(report.at) <= REPORT_VALID_FOR.as_nanos() as u64;
-        members
-            .keys()
-            .map(|id| served.get(id).filter(is_recent).map_or(PROTOCOL_MIN, |report| report.protocol))
-            .min()
-    };
-    let supported = supported.map(|protocol| protocol.min(protocol_max));
-
-    if let Some(protocol) = supported.filter(|protocol| *protocol > in_use)
-        && raft_node.propose(Command::SetProtocol(protocol)).await.is_ok()
-    {
-        tracing::info!(protocol, "all members support a newer protocol; the cluster now uses it");
-    }
 }
 
 #[cfg(test)]

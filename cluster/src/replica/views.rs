@@ -1,4 +1,7 @@
 //! Publishes the [`View`], the accounts and the token buckets that the gateway reads.
+//!
+//! Nothing of a state that needs the [switch](super::protocol_switch) is published. So no client is
+//! served from it, whatever `quorum_loss` says, and no reader has to know an old protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -48,6 +51,11 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
 /// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set, but
 /// wakes no subscriber: none waits for it, and each would cost a system call.
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
+    if raft_node.needs_switch() {
+        return publish_before_switch(context, raft_node);
+    }
+
+    let is_first = context.view.borrow().secret.is_none();
     let is_adjusted = publish_accounts(context, raft_node);
     let next = build(context, raft_node);
 
@@ -73,14 +81,34 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
         }
         differs
     });
+    if is_first {
+        context.lifecycle.switch.set_old_protocol(None);
+    }
 
     // Stored after the view, so that a reader of the index finds the new keyring.
     if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at
         || has_new_records
         || awaits_confirmation
+        || is_first
     {
         context.serving.trigger_probe();
     }
+}
+
+/// Publishes only the Raft role and the members.
+fn publish_before_switch(context: &Context, raft_node: &RaftNode) {
+    // The switch counts as pending until a view shows the state.
+    if let Some(protocol) = raft_node.shared.replicated.lock().old_protocol() {
+        context.lifecycle.switch.set_old_protocol(Some(protocol));
+    }
+
+    let View { raft_id, cluster_id, leader, term, is_leader, members, .. } = build(context, raft_node);
+    context.view.send_if_modified(|held| {
+        let next = View { raft_id, cluster_id, leader, term, is_leader, members, ..View::clone(held) };
+        let differs = !same(held, &next);
+        *held = Arc::new(next);
+        differs
+    });
 }
 
 /// Updates what this node may do in an outage. Must precede the publication of `next`.

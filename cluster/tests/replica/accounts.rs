@@ -64,7 +64,8 @@ async fn start_all(nodes: &[Node], minutes: [Minute; 3]) -> (Vec<Replica>, Vec<A
 async fn form(replicas: &[Replica]) {
     replicas[0].bootstrap_default().await.expect("an empty disk can bootstrap");
     let is_formed = |view: &View| {
-        view.protocol >= 4 && view.members.iter().filter(|it| it.voter).count() == replicas.len()
+        view.protocol == state::PROTOCOL_MAX
+            && view.members.iter().filter(|it| it.voter).count() == replicas.len()
     };
     for replica in replicas {
         until(replica, "all voters", is_formed).await;

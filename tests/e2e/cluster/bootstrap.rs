@@ -146,7 +146,7 @@ fn init_with_wait_finds_the_cluster_of_a_peer_that_starts_later() {
 #[test]
 fn a_waiting_peer_with_an_older_protocol_can_join_the_new_cluster() {
     let mut cluster = stopped_nodes(2);
-    cluster.edit_file(1, |text| text.replace("\ncluster:\n", "\ncluster:\n  protocol_max: 3\n"));
+    cluster.edit_file(1, |text| text.replace("\ncluster:\n", "\ncluster:\n  protocol_max: 11\n"));
     (0..2).for_each(|index| start(&mut cluster, index));
     ok(&cluster.cluster(0, &["init"]));
     wait_for_members(&cluster, 1, 2);

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::support::{self, Cluster, GATEWAY, assert_fails, ok, request, until_decided, wait_until};
+use crate::support::{self, Cluster, GATEWAY, ok, request, until_decided, wait_until};
 
 /// Admin API responses that depend only on the replicated state.
 const KNOWN: [&str; 11] = [
     "/v1/endpoint-sets",
     "/v1/certificates",
-    "/v1/document",
-    "/v1/document?revision=2",
+    "/v1/config",
+    "/v1/config?revision=2",
     "/v1/revisions",
     "/v1/keys",
     "/v1/operators",
@@ -26,7 +26,7 @@ const KNOWN: [&str; 11] = [
 ];
 /// Few, so that there is a snapshot, and entries after it.
 const SETTINGS: &str = "debug: {snapshot_after_entries: 8}\n";
-/// From protocol 4, a backup is kept beside each data directory.
+/// The backup beside a data directory, if its version could write one.
 const BACKUP: &str = "cluster.backup";
 
 fn kept() -> PathBuf {
@@ -241,7 +241,8 @@ fn a_node_opens_the_data_of_every_older_version() {
         let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
         let output: Value = serde_json::from_str(&output).expect("JSON");
         for (path, before) in output["known"].as_object().expect("by path") {
-            let now = told(&cluster, path);
+            // Some versions recorded the configuration under the path that it had then.
+            let now = told(&cluster, &path.replace("/v1/document", "/v1/config"));
             assert!(has_all(before, &now), "{}: {path}: {now:#}\nwanted {before:#}", version.display());
         }
 
@@ -302,30 +303,44 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
 
 #[test]
 fn a_downgrade_is_possible_until_the_protocol_switch() {
-    let limited = ["tenant", "set", "acme", "--limit", "five-a-minute=1/min"];
+    const PIN: &str = "cluster:\n  protocol_max: 11\n";
+    let protocol = |cluster: &Cluster| told(cluster, "/v1/rollout")["protocol"].clone();
 
     // given an upgraded node that is pinned to the previous protocol
-    let mut cluster = on_disk(&kept().join("protocol-2"));
-    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 2\n"));
+    let mut cluster = on_disk(&kept().join("023b0637"));
+    cluster.edit_file(0, |text| text.replace("cluster:\n", PIN));
     cluster.start_node(0);
     cluster.wait_until_ready();
 
-    // then it writes nothing that the previous version cannot read
-    assert_fails(&cluster.run(&limited), "nodes of an older version do not support tenant records");
-    assert_fails(&cluster.run(&["endpoint-set", "remove", "pods"]), "do not support endpoint sets");
+    // then it stays at that protocol, also after a change
+    ok(&cluster.apply(&gateway_with_accounts()));
+    assert_eq!(protocol(&cluster), 11);
 
     // when the pin is removed
     cluster.terminate(0);
-    cluster.edit_file(0, |text| text.replace("  protocol_max: 2\n", ""));
+    cluster.edit_file(0, |text| text.replace(PIN, "cluster:\n"));
     cluster.start_node(0);
-    cluster.wait(0, "/readyz", "uses it", |_| cluster.run(&limited).status.success());
+    cluster.wait_until_ready();
+    wait_until("the cluster switches", || protocol(&cluster) == state::PROTOCOL_MAX);
 
     // then a downgrade is refused with an explanation
     cluster.terminate(0);
-    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 2\n"));
+    cluster.edit_file(0, |text| text.replace("cluster:\n", PIN));
     cluster.start_node(0);
     assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(2));
     cluster.wait_for_log(0, "remove `cluster.protocol_max`");
+}
+
+#[test]
+fn older_data_is_converted_even_on_a_node_that_is_pinned_to_the_previous_protocol() {
+    let mut cluster = on_disk(&kept().join("protocol-2"));
+    cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 11\n"));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+
+    cluster.wait_for_log(0, "converted the data of an older version");
+    assert_eq!(told(&cluster, "/v1/rollout")["protocol"], 11);
+    ok(&cluster.run(&["tenant", "set", "acme", "--limit", "five-a-minute=1/min"]));
 }
 
 /// Whether the upstream receives `Authorization` on a route that requires a token.
@@ -370,7 +385,7 @@ fn a_configuration_of_the_second_release_does_not_start_forwarding_authorization
 }
 
 #[test]
-fn cluster_status_has_the_json_flag_of_the_first_release() {
+fn cluster_status_has_a_json_flag() {
     let cluster = Cluster::start(1, GATEWAY);
     let status: Value =
         serde_json::from_str(&ok(&cluster.run(&["cluster", "status", "--json"]))).expect("JSON");

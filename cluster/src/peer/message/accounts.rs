@@ -1,4 +1,4 @@
-//! Messages about accounts and the calendar, from protocol 4. Commands are sent in their stored form.
+//! Messages about accounts and the calendar. Commands are sent in their stored form.
 
 use serde::{Deserialize, Serialize};
 use state::accounts::AccountOutcome;

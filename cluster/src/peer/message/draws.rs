@@ -1,4 +1,4 @@
-//! The messages that protocol 9 adds for draws.
+//! The messages about draws.
 
 use serde::{Deserialize, Serialize};
 use state::lease::{LeaseError, LeaseResponse};

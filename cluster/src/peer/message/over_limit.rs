@@ -1,4 +1,4 @@
-//! A gateway's batch and its reply from protocol 10, which adds keys that are over their limit.
+//! A gateway's batch and its reply with the keys that are over their limit.
 
 use serde::{Deserialize, Serialize};
 use state::codec::CodecError;

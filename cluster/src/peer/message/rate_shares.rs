@@ -1,4 +1,4 @@
-//! A gateway's batch and its reply from protocol 5, which adds rate shares.
+//! A gateway's batch and its reply with their rate shares.
 
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};

@@ -15,7 +15,7 @@ use state::ids::{ClusterTime, Key, RaftId};
 use state::key::limit_id;
 use state::members::MemberChange;
 use state::revisions::{ChangeKind, RevisionNote};
-use state::{State, codec};
+use state::{PROTOCOL_MAX, State, codec};
 use world::fatal::FatalSignal;
 use world::{BoxFuture, UnixMs};
 
@@ -24,6 +24,7 @@ use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::{SnapshotChunkV1, SnapshotReplyV1};
 use crate::peer::tests::fixture;
 use crate::peer::{Caller, Lane, PeerListener, Peers, Serve, ServeError};
+use crate::raft::machine::switch_offline;
 use crate::raft::network::{Addresses, LocalNode, Network};
 use crate::raft::transfers::Transfers;
 use crate::raft::types::{PeerNode, Vote};
@@ -49,7 +50,7 @@ fn content(keys: u64) -> Content {
         1,
         &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
     );
-    state.apply(1, 1, &Command::SetProtocol(3));
+    state.apply(1, 1, &Command::SetProtocol(PROTOCOL_MAX));
 
     let mut index = 1;
     let mut apply = |command: Command| {
@@ -322,56 +323,41 @@ fn notes_trials_and_the_protocol_round_trip() {
     assert_eq!(read(&records(&content), CHUNK_BYTES).expect("valid").state, content.state);
 }
 
-/// A layout change needs a new version, because nodes of different builds exchange these files.
-#[test]
-fn a_file_keeps_its_bytes() {
-    let records: Vec<String> = records(&content(3)).iter().map(|record| hex(record)).collect();
-    // Parts 1 and 2 are configurations, whose encoding is tested elsewhere. The end record has their digest.
-    let [head, _, _, parts @ .., _protocol, _] = records.as_slice() else { panic!("found {records:?}") };
-
-    assert_eq!(
-        head,
-        "510104004c0000000101060000000101070707070707070707070707070707070101026e31046e313a31000000fc005ed0b2\
-         0301000101010501fc00943577fd017cacbf17000000003c0000000000fb83020000c9f33992"
-    );
-
-    let wanted = [
-        "51010600050000000301000000a076f31d",
-        "5101060019000000040101fc00ca9a3b01fdd123bd9646185d8501fc00ca9a3b0a13ba84ce",
-        "5101060019000000050102fc00ca9a3b01fdd123bd9646185d8501fc00ca9a3b0a2013ea1d",
-        "510106001c000000060201fdd123bd9646185d85fdc71a25ef3e052c0b01fc00ca9a3b14b31fc76e",
-        "5101060019000000070103fc00ca9a3b01fdd123bd9646185d8501fc00ca9a3b0aa9dfff16",
-        "5101060003000000080601897dc950",
-        "510106001c000000090201fdd123bd9646185d85fdc71a25ef3e052c0b01fc00ca9a3b1408046167",
-        "51010600320000000a0302fdd123bd9646185d85001400fc00ca9a3b0300fdd123bd9646185d8501fdc71a25ef3e052c0b14\
-         00fc00ca9a3b03006f895acb",
-        "510106005e0000000b0403fdd123bd9646185d8501040e00fc009435770301010303fc0194357700fdd123bd9646185d8501\
-         031000fc009435770301010202fd017cacbf1700000000fdd123bd9646185d8501021200fc009435770301010101fc019435\
-         7700da41470e",
-    ];
-    assert_eq!(parts, wanted);
-}
-
 /// The snapshot in a data directory that a release wrote.
 fn released(release: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/kept").join(release);
     std::fs::read(folder.join("data").join(FILE)).expect("it is kept")
 }
 
-/// During a rolling upgrade, this version sends snapshots to nodes of an older release.
+/// During a rolling upgrade, this version sends snapshots to nodes of the previous release.
 #[test]
-fn snapshots_from_format_3_on_are_written_back_byte_for_byte() {
-    let protocols = (4..=8).map(|protocol| format!("protocol-{protocol}"));
-    for release in protocols.chain(["6884261", "c3ed611e", "a9cf5237", "023b0637"].map(String::from)) {
-        let bytes = released(&release);
-        let content = read(std::slice::from_ref(&bytes), CHUNK_BYTES).expect("it is intact");
-        assert!(records(&content).concat() == bytes, "{release}");
+fn a_snapshot_of_the_previous_release_is_written_back_byte_for_byte() {
+    let bytes = released("023b0637");
+    let content = read(std::slice::from_ref(&bytes), CHUNK_BYTES).expect("it is intact");
+    assert!(records(&content).concat() == bytes);
+}
+
+/// The snapshot of a release, after the switch.
+fn switched(release: &str) -> Content {
+    let mut content = read(&[released(release)], CHUNK_BYTES).expect("it is intact");
+    switch_offline(&mut content.state, 1_000);
+    content
+}
+
+#[test]
+fn snapshots_of_older_protocols_round_trip_after_the_switch() {
+    let protocols = (2..=8).map(|protocol| format!("protocol-{protocol}"));
+    for release in protocols.chain(["6884261", "c3ed611e", "a9cf5237"].map(String::from)) {
+        let content = switched(&release);
+        let again = read(&records(&content), CHUNK_BYTES).expect("it is intact");
+        assert_eq!(again.state.digest(), content.state.digest(), "{release}");
+        assert!(again.state == content.state, "{release}");
     }
 }
 
 #[test]
 fn a_snapshot_of_format_1_keeps_its_meaning_when_it_is_written_again() {
-    let content = read(&[released("4c30059")], CHUNK_BYTES).expect("it is intact");
+    let content = switched("4c30059");
     content.state.check_all();
     let routes = &content.state.configuration().expect("it has one").routes;
     assert!(!routes.is_empty());
@@ -383,7 +369,7 @@ fn a_snapshot_of_format_1_keeps_its_meaning_when_it_is_written_again() {
 
 #[test]
 fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
-    let mut state = read(&[released("4c30059")], CHUNK_BYTES).expect("it is intact").state;
+    let mut state = switched("4c30059").state;
     let before = state.revision();
     let mut original = GatewayConfiguration::clone(state.configuration().expect("it has one"));
     for route in &mut original.routes {
@@ -412,15 +398,10 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
         draws: Default::default(),
     };
 
-    state.apply(1_000, 1, &Command::SetProtocol(4));
     state.apply(1_001, 1, &Command::Stamped(stamped));
 
     assert_eq!(state.revision().0, before.0 + 1);
     assert_eq!(state.configuration().map(Arc::as_ref), Some(&original));
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[test]

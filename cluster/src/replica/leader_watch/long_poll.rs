@@ -36,7 +36,7 @@ const _: () = assert!(2 * IDLE_GAP.as_millis() > HEARTBEAT.as_millis());
 pub(super) enum Hold {
     None,
     Plain,
-    /// After `gap` without an append or a heartbeat. From protocol 11.
+    /// After `gap` without an append or a heartbeat.
     Extended {
         gap: Duration,
     },
@@ -68,8 +68,8 @@ pub(super) enum PollResult {
     },
     /// It is running, but has stepped down.
     Resigned,
-    /// It does not support the poll.
-    Unknown,
+    /// It is running, but did not serve the poll.
+    Rejected,
     Failed(CallError),
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn poll(
     match response {
         Ok(Ok(WatchResponseV2 { leads: true, held_ms })) => PollResult::Leads { held: duration(held_ms) },
         Ok(Ok(WatchResponseV2 { leads: false, .. })) => PollResult::Resigned,
-        Ok(Err(_)) | Err(CallError::Refused(_) | CallError::Overloaded) => PollResult::Unknown,
+        Ok(Err(_)) | Err(CallError::Refused(_) | CallError::Overloaded) => PollResult::Rejected,
         Err(error @ (CallError::Unreachable(_) | CallError::Timeout)) => PollResult::Failed(error),
     }
 }
