@@ -39,7 +39,7 @@ pub(crate) mod block;
 pub(crate) mod calendar;
 mod change;
 pub(crate) mod closed_periods;
-mod configuration;
+pub(crate) mod configuration;
 mod constraint;
 mod credit;
 mod digested_table;
@@ -81,8 +81,6 @@ mod usage;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-
-use config::protocol::{Feature, ProtocolVersion};
 
 use self::absences::Absences;
 use self::account::{Account, Lease};
@@ -135,33 +133,32 @@ pub struct Accounts {
     /// The last version in which an account became constrained.
     constrained_version: u64,
     /// Cluster time at the last entry with account commands.
-    now: ClusterTime,
-    calendar: Calendar,
-    quotas: Quotas,
+    pub(crate) now: ClusterTime,
+    pub(crate) calendar: Calendar,
+    pub(crate) quotas: Quotas,
     holders: Holders,
-    store: Store,
+    pub(crate) store: Store,
     fixed_windows: FixedWindows,
-    receipts: Receipts,
+    pub(crate) receipts: Receipts,
     sweep: Sweep,
-    /// Whether the rules of `Feature::Billing` apply. Older entries replay by the older rules.
-    has_billing: bool,
-    /// The same for `Feature::Waivers`.
-    has_waivers: bool,
+    /// Whether the accounts have adopted the rules of protocol 6. Read it through [`Accounts::old_rules`].
+    pub(crate) has_billing: bool,
+    /// The same for the waivers of protocol 9.
+    pub(crate) has_waivers: bool,
     gaps: Vec<Gap>,
     /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so
-    /// that the protocol switch does not change what past crashes have cost. `None` before
-    /// `Feature::LargeDraws`.
-    large_draws_from: Option<Minute>,
+    /// that the protocol switch does not change what past crashes have cost. `None` before protocol 9.
+    pub(crate) large_draws_from: Option<Minute>,
     journals: BookedJournals,
     /// The cluster's secret, by which the ledger and the holders find the credit of a key. `None` before
-    /// `Feature::CreditPledges`.
-    secret: Option<SecretKey>,
+    /// protocol 10.
+    pub(crate) secret: Option<SecretKey>,
     pledges: Pledges,
-    absences: Absences,
-    /// `None` before `Feature::AccountHistory`.
-    directory: Option<Directory>,
+    pub(crate) absences: Absences,
+    /// `None` before protocol 11.
+    pub(crate) directory: Option<Directory>,
     history_sweep: HistorySweep,
-    /// A clone of the state's index, while there are quotas. Empty before `Feature::PlanReferences`.
+    /// A clone of the state's index, while there are quotas. Empty before protocol 11.
     tenants: TenantIndex,
     replay: Replay,
 }
@@ -179,17 +176,6 @@ impl Accounts {
 
     pub(crate) fn has_billing(&self) -> bool {
         self.has_billing
-    }
-
-    /// Whether the rules of `Feature::CreditPledges` apply.
-    pub(crate) fn has_pledges(&self) -> bool {
-        self.secret.is_some()
-    }
-
-    /// Whether the rules of `Feature::Subscriptions` apply.
-    fn has_subscriptions(&self) -> bool {
-        const { assert!(Feature::Subscriptions.since() == Feature::LargeDraws.since()) };
-        self.large_draws_from.is_some()
     }
 
     pub(crate) fn constrained_version(&self) -> u64 {
@@ -271,7 +257,7 @@ impl Accounts {
         // An account follows the effective terms during its period, and keeps the recorded ones afterwards.
         if !is_frozen {
             let terms = quota.terms(id.key, tenant);
-            if self.has_billing && !quota.is_concurrency() {
+            if !self.old_rules().before_billing() && !quota.is_concurrency() {
                 account.archive_terms_if_changed(&terms, self.calendar.minute);
             }
             account.set_terms(terms);
@@ -337,7 +323,7 @@ impl Accounts {
     }
 
     /// Brings the account of a key's current period up to date, if it exists.
-    fn refresh_current(&mut self, key: Key) {
+    pub(crate) fn refresh_current(&mut self, key: Key) {
         if let Some(period) = self.period_of(key, 0) {
             self.refresh(AccountId { key, period });
         }
@@ -412,7 +398,7 @@ impl Record for Accounts {
         into.unless_default(&self.large_draws_from).unless_default(&self.journals);
         into.unless_default(&self.has_waivers);
         self.fixed_windows.digest(into);
-        into.unless_default(&self.has_pledges()).unless_default(&self.absences);
+        into.unless_default(&self.secret.is_some()).unless_default(&self.absences);
         self.pledges.digest(into);
         into.unless_default(&self.history_sweep);
         self.replay.digest(into);
@@ -444,28 +430,13 @@ impl State {
     }
 
     /// Starts the next version of the accounts, and enables the rules of the cluster's current protocol.
-    fn accounts_mut(&mut self) -> &mut Accounts {
-        let has_billing = self.protocol().supports(Feature::Billing);
-        let has_large_draws = self.protocol().supports(Feature::LargeDraws);
-        let has_waivers = self.protocol().supports(Feature::Waivers);
-        let has_pledges = self.protocol().supports(Feature::CreditPledges);
+    pub(crate) fn accounts_mut(&mut self) -> &mut Accounts {
+        let old_rules = self.old_rules();
         let secret = self.secret();
 
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
-        accounts.has_waivers = has_waivers;
-
-        if has_billing && !accounts.has_billing {
-            accounts.has_billing = true;
-            accounts.backfill_granted_before();
-        }
-        if has_large_draws {
-            accounts.large_draws_from.get_or_insert(accounts.calendar.minute.saturating_add(1));
-        }
-        if has_pledges && !accounts.has_pledges() {
-            accounts.secret = secret;
-            accounts.absences = Absences::starting_at(accounts.now);
-        }
+        accounts.adopt(old_rules, secret);
         accounts
     }
 
@@ -511,8 +482,10 @@ impl State {
         accounts.settle_periods();
 
         // The sweep is what finds newly final bills, so it visits more accounts when there may be some.
-        let may_have_final_bills = accounts.has_billing && accounts.settled_until() > settled_before;
-        let is_extra_sweep = accounts.has_history() && *change == AccountsChange::default();
+        let may_have_final_bills =
+            !accounts.old_rules().before_billing() && accounts.settled_until() > settled_before;
+        let is_extra_sweep =
+            !accounts.old_rules().before_account_history() && *change == AccountsChange::default();
         let is_large = is_new_minute || may_have_final_bills || is_extra_sweep;
         let base_budget = if is_large { SWEEP_LARGE } else { SWEEP_MIN };
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
@@ -540,7 +513,7 @@ impl State {
 
     /// Records that the data is about to start a new cluster, and may lack usage.
     pub(super) fn record_usage_gap(&mut self) {
-        if self.accounts().has_billing {
+        if !self.accounts().old_rules().before_billing() {
             self.accounts_mut().open_gap();
         }
     }

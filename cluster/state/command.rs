@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use config::ids::ContractName;
-use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 
 use super::accounts::{AccountOutcome, AccountsChange, CalendarChange};
 use super::draws::DrawsChange;
@@ -20,9 +19,9 @@ use super::records::endpoint_sets::{EndpointSetsChange, EndpointSetsError};
 use super::records::idempotency::{IdempotencyChange, IdempotencyStatus};
 use super::records::keyring::{KeyringChange, KeyringError};
 use super::records::tenants::{TenantsChange, TenantsError};
-use super::revisions::{ChangeKind, RevisionNote};
+use super::revisions::RevisionNote;
+use crate::PROTOCOL_MIN;
 use crate::secret::SecretKey;
-use crate::stored_json;
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,25 +98,26 @@ impl Command {
         }
     }
 
-    /// The protocol that introduced this command. Nodes that support only older ones cannot decode it.
+    /// The protocol that a node must support in order to apply this command.
     pub fn protocol(&self) -> u16 {
         match self {
-            Self::Keyring(change) => change.protocol(),
-            Self::Stamped(stamped) => stamped.protocol(),
             // A node that does not support the new protocol must stop at this entry.
-            Self::SetProtocol(protocol) => (*protocol).max(Feature::RollingUpgrades.since()),
+            Self::SetProtocol(protocol) => PROTOCOL_MIN.max(*protocol),
             Self::Idempotency(change) => change.protocol(),
-            Self::Contract(_) => Feature::Contracts.since(),
-            Self::Certificates(_) => Feature::Certificates.since(),
-            Self::EndpointSets(_) => Feature::EndpointSets.since(),
-            Self::PurgeCache(_) => Feature::CachePurges.since(),
-            Self::Confirm(_) => Feature::ChangeNotes.since(),
-            Self::Audit(_) => Feature::Operators.since(),
-            Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => Feature::NonVoters.since(),
-            Self::Bootstrap { .. }
+            Self::Stamped(_)
+            | Self::Bootstrap { .. }
             | Self::Admit(_)
             | Self::BeginMemberChange(_)
-            | Self::FinishMemberChange { .. } => FIRST_PROTOCOL,
+            | Self::FinishMemberChange { .. }
+            | Self::Keyring(_)
+            | Self::Confirm(_)
+            | Self::Audit(_)
+            | Self::Contract(_)
+            | Self::AdmitNonVoter(_)
+            | Self::RemoveNonVoters(_)
+            | Self::Certificates(_)
+            | Self::EndpointSets(_)
+            | Self::PurgeCache(_) => PROTOCOL_MIN,
         }
     }
 }
@@ -154,46 +154,6 @@ impl Stamped {
             Some(None) => "usage",
             None => "rate-limits",
         }
-    }
-
-    /// The protocol of the newest feature that this entry uses. The checks must run from newest to oldest.
-    fn protocol(&self) -> u16 {
-        let config_change = self.document.as_ref();
-        let note = config_change.and_then(|change| change.note.as_ref());
-        let calendar = self.accounts.as_ref().and_then(|change| change.calendar);
-
-        if calendar == Some(CalendarChange::CatchUp) {
-            Feature::ScheduledChangesInParts.since()
-        } else if !self.draws.is_empty() {
-            Feature::Draws.since()
-        } else if matches!(self.tenants, Some(TenantsChange::ClosePeriod(_))) {
-            Feature::Subscriptions.since()
-        } else if config_change.is_some_and(|change| stored_json::is_compressed(&change.json)) {
-            Feature::CompressedConfigurations.since()
-        } else if self.needs_billing() {
-            Feature::Billing.since()
-        } else if self.has_shares() {
-            Feature::RateShares.since()
-        } else if self.accounts.is_some() {
-            Feature::Accounts.since()
-        } else if note.is_some_and(|note| matches!(note.lasting, ChangeKind::Tracked(_))) {
-            Feature::TrackedChanges.since()
-        } else if self.tenants.is_some() {
-            Feature::TenantRecords.since()
-        } else if note.is_some() {
-            Feature::ChangeNotes.since()
-        } else {
-            FIRST_PROTOCOL
-        }
-    }
-
-    fn needs_billing(&self) -> bool {
-        self.tenants.as_ref().is_some_and(TenantsChange::needs_billing)
-            || self
-                .accounts
-                .iter()
-                .flat_map(|change| &change.commands)
-                .any(|it| it.protocol().supports(Feature::Billing))
     }
 
     pub fn has_shares(&self) -> bool {
@@ -248,8 +208,8 @@ pub struct Item {
     pub lid: Option<LeaseId>,
     /// Tokens held when the batch was closed.
     pub held: Tokens,
-    /// Tokens spent under `lid`. Without a lease: tokens that a node of an older release returns from its
-    /// allowance.
+    /// Tokens spent under `lid`. Without a lease: tokens that a node returns from its allowance, which only
+    /// old logs have.
     pub spent: Tokens,
     /// Grant at least this or nothing.
     pub min: Tokens,

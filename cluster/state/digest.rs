@@ -34,7 +34,7 @@ impl Digester {
     }
 
     /// Hashes the stored form of a value. A default value adds nothing, so a state that does not use it keeps
-    /// the digest that older releases compute.
+    /// the digest that was stored before the value existed.
     pub fn unless_default<T: Serialize + Default + PartialEq>(&mut self, value: &T) -> &mut Self {
         if *value == T::default() {
             return self;

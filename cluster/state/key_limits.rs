@@ -7,7 +7,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::ids::TenantId;
@@ -36,33 +35,24 @@ impl State {
         keyring.apply(change, entry)?;
         if let Some(key) = affected {
             let settings = keyring.settings(&key.name).cloned().unwrap_or_default();
-            let overrides = self.overrides_of(&key, &settings);
-            let limits = if self.has_plan_references() {
-                self.referring_limits_with_key(&key, &settings)
+            if entry.old_rules().before_plan_references() {
+                self.copy_key_limits(&key, &settings);
             } else {
-                EffectiveLimits::clone(self.ledger.effective_limits()).with_key_overrides(&overrides)
-            };
-            self.ledger.set_limits(limits);
-            self.ledger.sweep(TENANT_CHANGE_SWEEP_ITEMS);
-            self.configure_key_accounts(&overrides);
-            self.configure_api_key_accounts(&key);
+                self.ledger.set_limits(self.referring_limits_with_key(&key, &settings));
+                self.ledger.sweep(TENANT_CHANGE_SWEEP_ITEMS);
+                self.configure_api_key_accounts(&key);
+            }
         }
         Ok(index)
     }
 
-    /// The overrides of the API keys that `is_affected` selects.
-    pub(crate) fn key_overrides(&self, is_affected: impl Fn(&ApiKey) -> bool) -> Vec<KeyOverride> {
-        let keys = self.keyring().keys_with_settings().filter(|(key, _)| is_affected(key));
+    /// The overrides of all API keys.
+    pub(crate) fn key_overrides(&self) -> Vec<KeyOverride> {
+        let keys = self.keyring().keys_with_settings();
         keys.flat_map(|(key, settings)| self.overrides_of(key, settings)).collect()
     }
 
-    /// The overrides of these tenants' API keys.
-    pub(crate) fn key_overrides_of(&self, tenants: &BTreeSet<&TenantId>) -> Vec<KeyOverride> {
-        let keys = tenants.iter().flat_map(|tenant| self.keyring().keys_with_settings_of(tenant));
-        keys.flat_map(|(key, settings)| self.overrides_of(key, settings)).collect()
-    }
-
-    fn overrides_of(&self, api_key: &ApiKey, settings: &KeySettings) -> Vec<KeyOverride> {
+    pub(crate) fn overrides_of(&self, api_key: &ApiKey, settings: &KeySettings) -> Vec<KeyOverride> {
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return Vec::new() };
         let id = api_key.tenant.as_ref();
         let tenant = id.map(|id| self.tenants().effective(document, id)).unwrap_or_default();

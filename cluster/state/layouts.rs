@@ -38,7 +38,6 @@ pub(crate) mod account;
 pub(crate) mod accounts_parts;
 pub(crate) mod block;
 pub(crate) mod draw_parts;
-pub(crate) mod format1;
 pub(crate) mod header_key;
 pub(crate) mod ledger;
 pub(crate) mod quota;

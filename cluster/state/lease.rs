@@ -89,7 +89,7 @@ impl LeaseRequestItem {
     }
 }
 
-/// Inputs to the leader's policy, which are not logged. They are sent from protocol 10, in this layout.
+/// Inputs to the leader's policy, which are not logged. They are sent in this layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemHints {
     /// No request depends on the item, so it can wait for the entry of the next tick.

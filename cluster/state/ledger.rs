@@ -8,7 +8,6 @@
 //! | `batches` | applies the lease requests of a log entry |
 //! | [`limits`], `references`, `tables` | effective limits, how they find a tenant's plan, and their history |
 //! | [`draws`], [`draw_permits`] | tokens that a node spends first and reports afterwards, and the sessions that may do so |
-//! | [`allowance`] | what older protocols have in place of draws |
 //! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
 //! | `default_buckets` | the starting level of a new key |
@@ -24,7 +23,6 @@
 //! Calendar quotas and concurrency limits are in [`crate::accounts`]. A node settles the late costs of a rate
 //! limit within its lease, so the ledger sees only ordinary reports (docs/internals/late-costs.md).
 
-pub mod allowance;
 mod batches;
 pub(crate) mod bucket;
 pub(super) mod bucket_counts;
@@ -32,7 +30,7 @@ pub(super) mod client_keys;
 pub(super) mod default_buckets;
 pub mod draw_permits;
 pub mod draws;
-mod header_keys;
+pub(crate) mod header_keys;
 pub mod key;
 pub(super) mod limit_change;
 pub mod limits;
@@ -157,14 +155,6 @@ impl Ledger {
         self.cluster_time = self.cluster_time.max(stamp);
     }
 
-    /// From now on, limits change by [`ChangeRule::KeepSpent`].
-    pub(super) fn keep_spent(&mut self) {
-        let newest = self.tables.newest();
-        if !newest.rule.keeps_spent() {
-            self.tables.amend(self.cluster_time, ChangeRule::KeepSpent, newest.removed.clone());
-        }
-    }
-
     /// From now on, the ledger has the whole of each limit, and nodes may draw. No node may spend an
     /// allowance any more.
     pub(super) fn enable_draws(&mut self) {
@@ -177,14 +167,8 @@ impl Ledger {
         self.push_table(limits.into(), self.tables.newest().nodes);
     }
 
-    /// Reserves allowances for newly registered nodes, and releases those of nodes whose sessions have
-    /// expired.
-    pub(super) fn count_nodes(&mut self) {
-        self.push_table(Arc::clone(&self.tables.newest().limits), self.sessions.nodes());
-    }
-
     /// Adds a limit table if the limits or the number of nodes have changed.
-    fn push_table(&mut self, limits: Arc<EffectiveLimits>, nodes: u64) {
+    pub(crate) fn push_table(&mut self, limits: Arc<EffectiveLimits>, nodes: u64) {
         let newest = self.tables.newest();
         if newest.nodes == nodes && Arc::ptr_eq(&newest.limits, &limits) {
             return;
@@ -216,12 +200,6 @@ impl Ledger {
                 );
             }
         }
-    }
-
-    /// Adds the tenants' default buckets that older releases omit from snapshots when they equal the quota's.
-    pub(super) fn add_missing_default_buckets(&mut self) {
-        let tenants: Vec<_> = self.effective_limits().tenants.iter().map(|(tenant, _)| *tenant).collect();
-        self.default_buckets.copy_for_tenants(&self.tables, self.cluster_time, &tenants);
     }
 
     pub(super) fn register(&mut self, register: &Register) -> SessionId {

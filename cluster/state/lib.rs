@@ -18,6 +18,7 @@
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `layouts` | the released layouts of snapshots, and their conversions; how to add a field |
+//! | `migration` | the rules and conversions that only old logs and snapshots need |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `ordered` | copy-on-write maps and sets in key order |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
@@ -51,6 +52,7 @@ pub mod leader;
 pub mod lease;
 pub(crate) mod ledger;
 pub mod members;
+mod migration;
 mod ordered;
 pub mod outage;
 mod paged;
@@ -76,7 +78,7 @@ pub mod view;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
+use config::protocol::FIRST_PROTOCOL;
 use config::quota::Limit;
 
 use self::command::{
@@ -90,7 +92,7 @@ use self::ledger::limits::validate_limits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
-pub use self::ledger::{DRAWN_KEYS_MAX, allowance, draws, key, limits, rate_shares};
+pub use self::ledger::{DRAWN_KEYS_MAX, draws, key, limits, rate_shares};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::certificates::StoredCertificates;
@@ -106,7 +108,16 @@ use self::revisions::{RevisionHistory, RevisionNote};
 use self::tenant_index::TenantIndex;
 use crate::secret::SecretKey;
 
-/// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
+/// The part of a limit that each node has under protocols 2 to 8.
+pub mod allowance {
+    pub use crate::members::NODES_MAX;
+    pub use crate::migration::allowances::allowance;
+}
+
+/// The oldest protocol at which a node serves clients: that of the previous release. A state of an older
+/// protocol only replays its log, until an entry switches it to this one.
+pub const PROTOCOL_MIN: u16 = 11;
+/// The newest protocol that this build supports. [`Feature`](config::protocol::Feature) lists what it adds.
 pub const PROTOCOL_MAX: u16 = 12;
 
 /// Advice for a feature that the cluster's protocol does not support yet.
@@ -232,55 +243,32 @@ impl State {
     }
 
     fn set_protocol(&mut self, protocol: u16) {
-        let had_allowances = self.protocol().supports(Feature::Allowances);
-        let had_references = self.protocol().supports(Feature::PlanReferences);
+        let previous = self.old_rules();
         self.protocol = self.protocol.max(Some(protocol));
-        if !had_allowances {
-            self.count_nodes();
-        }
-        if self.protocol().supports(Feature::LimitChangesKeepSpent) {
-            self.ledger.keep_spent();
-        }
-        if self.protocol().supports(Feature::PlanReferences) && !self.has_plan_references() {
-            self.start_plan_references();
-        }
-        self.records.upgrade(self.protocol());
-        if self.protocol().supports(Feature::Billing) && !self.accounts().has_billing() {
-            // Records the tenants' plans.
-            self.configure_accounts(None, &[]);
-        }
-        if self.protocol().supports(Feature::CreditPledges) && !self.accounts().has_pledges() {
-            // Applies the default of `on_crash` to prepaid credit.
-            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
-        }
-        if self.protocol().supports(Feature::PlanReferences) && !had_references {
-            // Gives the quotas their tables of plans.
-            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
-        }
+        self.convert_old_data(previous);
         self.derive_client_keys();
     }
 
     /// Must follow every change of the configuration or the protocol.
     fn derive_client_keys(&mut self) {
-        self.ledger.client_keys = ClientKeys::new(self.configuration().map(Arc::as_ref), self.protocol());
-    }
-
-    fn count_nodes(&mut self) {
-        if self.protocol().supports(Feature::Allowances) && !self.protocol().supports(Feature::Draws) {
-            self.ledger.count_nodes();
-        }
+        self.ledger.client_keys = match self.configuration() {
+            Some(document) if !self.old_rules().before_client_origins() => ClientKeys::new(document),
+            _ => ClientKeys::default(),
+        };
     }
 
     /// Applies the parts of an entry at its cluster time. Changes of limits come first, so that the entry's
     /// batches see them.
     fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
         self.ledger.advance_time(stamped.stamp);
-        // Draws begin here, and not at the protocol switch, which has no stamp: since the last stamp, a node
-        // of an older release may have spent allowances.
-        if self.protocol().supports(Feature::Draws) {
+        let has_allowances = self.old_rules().before_draws();
+        if has_allowances {
+            self.reserve_allowances();
+        } else {
+            // Draws begin here, and not at the protocol switch, which has no stamp: since the last stamp, a
+            // node may have spent allowances.
             self.ledger.enable_draws();
         }
-        self.count_nodes();
 
         let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =
@@ -296,7 +284,9 @@ impl State {
         let renamed_items = if changes_calendar { self.continue_renames(index) } else { 0 };
 
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
-        self.count_nodes();
+        if has_allowances {
+            self.reserve_allowances();
+        }
         let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
         self.ledger.change_draws(&stamped.draws);
 
@@ -333,8 +323,7 @@ impl State {
             self.revisions.check_allowed(note)?;
 
             // The same JSON means something different in format 1, so it needs a revision of its own.
-            let ends_migration =
-                self.protocol().supports(Feature::EndOfMigration) && self.revisions.is_migrated();
+            let ends_migration = !self.old_rules().before_end_of_migration() && self.revisions.is_migrated();
             if self.revisions.is_active(&json) && !ends_migration {
                 self.reapply_active_revision(note);
                 return Ok(active);
@@ -354,7 +343,7 @@ impl State {
         let deducting = self.quotas_that_deduct_by_source();
         self.revisions.replace_source(note);
         if self.quotas_that_deduct_by_source() != deducting {
-            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
+            self.reconfigure_accounts();
         }
 
         self.revisions.update_trial(Some(note), None);
@@ -375,15 +364,19 @@ impl State {
         // Tenant records refer to quotas by name, so they follow a rename before the limits are computed.
         let previous = self.configuration().cloned();
         let rewritten = self.follow_renamed_quotas(index, &document);
-        let protocol = self.protocol();
-        let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
+        let old_rules = self.old_rules();
+        let revision = self.revisions.push(change, document, self.ledger.cluster_time(), old_rules);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
         self.index_entries(previous.as_deref());
         self.index_tenants(&rewritten);
 
-        let key_overrides = self.configure_ledger(previous.as_deref());
-        self.configure_accounts(previous.as_deref(), &key_overrides);
+        if old_rules.before_plan_references() {
+            self.copy_configured_limits(previous.as_deref());
+        } else {
+            self.configure_ledger(previous.as_deref());
+            self.configure_accounts();
+        }
         Ok(revision)
     }
 

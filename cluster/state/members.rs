@@ -12,10 +12,11 @@ use std::sync::Arc;
 use config::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
-use super::allowance::NODES_MAX;
 use super::digest::Digester;
 use super::ids::RaftId;
 
+/// Maximum number of members, including non-voters.
+pub const NODES_MAX: usize = 30;
 /// Raft IDs that are kept for a node name that has not finished joining. Beyond that, the oldest is dropped.
 const WAITING_MAX: usize = 8;
 /// Finished operations that are kept. Waiting nodes start the next operation at once, before the client that

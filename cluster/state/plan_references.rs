@@ -1,8 +1,8 @@
-//! Builds the ledger's limits from `Feature::PlanReferences` on. They list the limits of plans and API keys,
-//! and refer to the tenants' records, so a change of the configuration visits no tenant.
+//! Builds the ledger's limits. They list the limits of plans and API keys, and refer to the tenants' records,
+//! so a change of the configuration visits no tenant.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,18 +20,7 @@ use crate::ledger::references::References;
 use crate::limits::{Class, EffectiveLimits, TenantLimitKey, is_rate_by_tenant};
 
 impl State {
-    /// Whether the ledger's limits refer to the tenants' records, instead of holding copies.
-    pub(crate) fn has_plan_references(&self) -> bool {
-        self.ledger.effective_limits().references.is_some()
-    }
-
-    /// Replaces the copies by references. No key's limit changes.
-    pub(crate) fn start_plan_references(&mut self) {
-        let limits = self.referring_limits_from_scratch();
-        self.ledger.set_limits(limits);
-    }
-
-    fn referring_limits_from_scratch(&self) -> EffectiveLimits {
+    pub(crate) fn referring_limits_from_scratch(&self) -> EffectiveLimits {
         let references = Some(References::new(self.tenant_index.clone()));
         let empty = EffectiveLimits { references, ..EffectiveLimits::default() };
         self.referring_limits_after(&empty, &GatewayConfiguration::default())

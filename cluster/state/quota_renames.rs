@@ -1,8 +1,8 @@
-//! Lets the tenants' own limits follow a renamed quota. From protocol 11, the entry with the rename rewrites
-//! the first records, and the leader writes `CalendarChange::CatchUp` until it has rewritten the others.
+//! Lets the tenants' own limits follow a renamed quota. The entry with the rename rewrites the first records,
+//! and the leader writes `CalendarChange::CatchUp` until it has rewritten the others.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use world::bounds::SizeBound;
 
 use crate::State;
 
-/// Records that one entry rewrites. It is a rule of `Feature::PlanReferences`.
+/// Records that one entry rewrites. Changing it would change the meaning of stored entries.
 const PART_MAX: usize = 128;
 
 impl State {
@@ -24,7 +24,7 @@ impl State {
     /// Must precede the activation of `next`. Returns the tenants whose record has changed.
     pub(crate) fn follow_renamed_quotas(&mut self, index: u64, next: &GatewayConfiguration) -> Vec<TenantId> {
         let Some(active) = self.configuration() else { return Vec::new() };
-        let part_max = if self.has_plan_references() { Some(part_max()) } else { None };
+        let part_max = if self.old_rules().before_plan_references() { None } else { Some(part_max()) };
         let renamed = self.tenants().with_renamed_quotas(active, next, self.accounts(), part_max);
         let Some((mut tenants, rewritten)) = renamed else { return Vec::new() };
 

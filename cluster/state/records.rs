@@ -6,8 +6,8 @@
 //! # Adding a record type
 //!
 //! 1. Create `records/NAME.rs` with the type, its change and its outcome, and implement [`Record`]. While the
-//!    record is empty it must add nothing to the digest and write no snapshot part, so that older releases
-//!    compute the same bytes.
+//!    record is empty it must add nothing to the digest and write no snapshot part, so that the previous
+//!    release computes the same bytes.
 //! 2. Append it to `records!`, and add an accessor to `State`.
 //! 3. Append a variant for its data to [`PartV1`], and declare its layout in `layouts/records.rs`.
 //! 4. Append a variant for its change to [`Command`](super::command::Command), `Outcome` and
@@ -66,10 +66,6 @@ pub(super) trait Record {
     where
         Self: Sized;
 
-    /// Migrates stored data when the cluster switches to `protocol`. It may be called again with the same
-    /// protocol.
-    fn upgrade(&mut self, _protocol: u16) {}
-
     /// Adds the record to the state's digest. Large records keep a running sum instead of visiting every
     /// element.
     fn digest(&self, into: &mut Digester);
@@ -117,10 +113,6 @@ records! {
 }
 
 impl Records {
-    pub fn upgrade(&mut self, protocol: u16) {
-        self.all_mut().into_iter().for_each(|record| record.upgrade(protocol));
-    }
-
     /// Format 3 fixes the order of the first four records, and the position of the cluster's `protocol` among
     /// them.
     pub fn digest(&self, protocol: Option<u16>, into: &mut Digester) {

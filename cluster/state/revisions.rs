@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::protocol::{Feature, ProtocolVersion};
 use config::units::Percentage;
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
@@ -13,7 +12,7 @@ use world::UnixMs;
 use super::command::{ConfigChange, ConfigChangeError};
 use super::digest::Digester;
 use super::ids::{ClusterTime, Revision};
-use super::layouts::format1;
+use super::migration::{OldRules, format1};
 use super::stored_json::unpack;
 
 /// Who changed the configuration, and why.
@@ -51,7 +50,7 @@ pub enum ChangeKind {
     KeyRefresh,
     /// It rolls back the trial that started with this revision.
     Rollback(Revision),
-    /// From protocol 4: like `Permanent`, and it records the ID of the content that a deployment tool has
+    /// Like `Permanent`, and it records the ID of the content that a deployment tool has
     /// applied.
     Tracked(u128),
 }
@@ -238,7 +237,7 @@ impl RevisionHistory {
         change: &ConfigChange,
         mut document: GatewayConfiguration,
         applied_at: ClusterTime,
-        protocol: u16,
+        old_rules: OldRules,
     ) -> Revision {
         let revision = Revision(self.revision().0 + 1);
         self.update_trial(change.note.as_deref(), Some(revision));
@@ -248,7 +247,7 @@ impl RevisionHistory {
         newest.migrate(&mut document);
         Arc::make_mut(&mut self.history).push_back(newest);
         let is_apart = |stored: &StoredRevision| {
-            protocol.supports(Feature::SeparateKeyRefreshes)
+            !old_rules.before_separate_key_refreshes()
                 && stored.note.as_ref().is_some_and(|note| note.lasting == ChangeKind::KeyRefresh)
         };
         self.evict(Self::KEY_REFRESHES_MAX, is_apart);

@@ -5,18 +5,15 @@
 //! others are the *backlog*, and the leader writes [`CalendarChange::CatchUp`] until it is empty. An entry
 //! that concerns a tenant of the backlog applies that tenant's change first, so the new period is billed under
 //! the new plan alone.
-//!
-//! Before protocol 11, one entry applies all due changes.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
 use world::bounds::SizeBound;
 
 use crate::State;
@@ -26,7 +23,7 @@ use crate::ids::{Key, LimitId};
 use crate::key::tenant_hash;
 use crate::tenants::{PeriodEndPass, Slot};
 
-/// Tenants of the backlog that one entry visits. It is a rule of [`Feature::ScheduledChangesInParts`].
+/// Tenants of the backlog that one entry visits. Changing it would change the meaning of stored entries.
 const PART_MAX: usize = 128;
 
 /// What determined the tenants' periods before a change of the configuration.
@@ -36,27 +33,24 @@ pub(crate) struct PeriodSources {
 }
 
 impl State {
-    fn has_changes_in_parts(&self) -> bool {
-        self.protocol().supports(Feature::ScheduledChangesInParts)
-    }
-
     /// Whether scheduled changes still have to follow the calendar, or the ends of their periods.
     pub fn has_schedule_backlog(&self) -> bool {
-        self.has_changes_in_parts()
+        !self.old_rules().before_scheduled_changes_in_parts()
             && (self.tenants().period_end_pass.is_some() || self.due_tenants().next().is_some())
     }
 
     /// Whether some tenants still have settings from a time before which the calendar was set back.
     pub(crate) fn has_changes_to_undo(&self) -> bool {
         let Some(minute) = self.accounts().calendar() else { return false };
-        self.has_changes_in_parts() && self.tenants().applied_early(minute).next().is_some()
+        !self.old_rules().before_scheduled_changes_in_parts()
+            && self.tenants().applied_early(minute).next().is_some()
     }
 
     fn may_be_set_back(&self) -> bool {
         self.accounts().last_jump().is_some()
     }
 
-    fn due_tenants(&self) -> impl Iterator<Item = &TenantId> {
+    pub(crate) fn due_tenants(&self) -> impl Iterator<Item = &TenantId> {
         let calendar = self.accounts().calendar().into_iter();
         calendar.flat_map(|minute| self.tenants().due(minute, self.may_be_set_back()))
     }
@@ -64,20 +58,11 @@ impl State {
     /// Must follow the accounts part of every stamped entry. Returns the number of changed tenants.
     pub(crate) fn apply_scheduled_changes(&mut self, index: u64, entry: &Stamped) -> usize {
         let calendar = entry.accounts.as_ref().and_then(|change| change.calendar);
-        if self.has_changes_in_parts() {
-            return if calendar.is_some() { self.apply_next_part(index) } else { 0 };
+        if self.old_rules().before_scheduled_changes_in_parts() {
+            return self.apply_all_scheduled_changes(index, entry, calendar);
         }
 
-        let mut changed = 0;
-        if calendar.is_some() {
-            let due = self.due_tenants().cloned().collect();
-            changed = self.follow_calendar(index, &due);
-        }
-        if entry.document.is_some() || matches!(calendar, Some(CalendarChange::SetBack(_))) {
-            let tenants = Arc::clone(self.tenants());
-            self.follow_period_ends(index, tenants.statuses().map(|(id, _)| id));
-        }
-        changed
+        if calendar.is_some() { self.apply_next_part(index) } else { 0 }
     }
 
     fn apply_next_part(&mut self, index: u64) -> usize {
@@ -137,7 +122,7 @@ impl State {
     }
 
     /// Applies or undoes the changes of tenants that are due. Returns their number.
-    fn follow_calendar(&mut self, index: u64, due: &BTreeSet<TenantId>) -> usize {
+    pub(crate) fn follow_calendar(&mut self, index: u64, due: &BTreeSet<TenantId>) -> usize {
         let Some((minute, document)) = self.accounts().calendar().zip(self.configuration().cloned()) else {
             return 0;
         };
@@ -168,7 +153,7 @@ impl State {
     /// Must follow every new revision.
     pub(crate) fn follow_configured_periods(&mut self, index: u64, before: &PeriodSources) {
         let Some(minute) = self.accounts().calendar() else { return };
-        if !self.has_changes_in_parts() {
+        if self.old_rules().before_scheduled_changes_in_parts() {
             return;
         }
 
@@ -224,7 +209,7 @@ impl State {
     fn start_period_end_pass(&mut self) {
         let Some(minute) = self.accounts().calendar() else { return };
         let has_changes = self.tenants().scheduled_after(None).next().is_some() || self.has_changes_to_undo();
-        if !self.has_changes_in_parts() || !has_changes {
+        if self.old_rules().before_scheduled_changes_in_parts() || !has_changes {
             return;
         }
 

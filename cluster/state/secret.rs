@@ -87,7 +87,7 @@ mod tests {
     fn a_rotated_cookie_key_survives_a_snapshot_and_leaves_the_cluster_secret() {
         let rotated = |byte| {
             let change = KeyringChange::RotateCookieKey(SecretKey::new([byte; 16]));
-            state_after(&[found(), Command::SetProtocol(4), Command::Keyring(change)])
+            state_after(&[found(), Command::SetProtocol(crate::PROTOCOL_MAX), Command::Keyring(change)])
         };
         let state = rotated(2);
         let mut rebuilt = StateBuilder::new(HeadV1::from(&state)).expect("a valid head");

@@ -17,9 +17,10 @@ use super::layouts::ledger::{amount, class, limit, tenant};
 use super::layouts::reference_parts::{self, ReferencePartV1};
 pub use super::layouts::snapshot::{HeadV1, PartV1};
 use super::layouts::table_parts::{self, TablePartV1};
-use super::layouts::{draw_parts, format1, share_parts};
+use super::layouts::{draw_parts, share_parts};
 use super::ledger::BUCKETS_WITH_DRAWS_MAX;
 use super::ledger::limits::{EffectiveLimits, Table, Tables};
+use super::migration::format1;
 use super::records::tenants::Tenants;
 use super::revisions::{RevisionHistory, StoredRevision, Trial};
 
@@ -78,7 +79,7 @@ fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
     let mut changed_tenants = Vec::new();
     let mut all_tenants = None;
     if let Some(previous) = tables[..position].last()
-        && let Some(reference) = reference_to_previous(state, &previous.limits, limits)
+        && let Some(reference) = reference_to_previous(&previous.limits, limits)
     {
         head.push(reference);
         changed_tenants = limits.tenants.differences(&previous.limits.tenants);
@@ -93,19 +94,14 @@ fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
 }
 
 /// The part after which `limits` are written as differences from `previous`. `None` if they are written whole.
-fn reference_to_previous(
-    state: &State,
-    previous: &EffectiveLimits,
-    limits: &EffectiveLimits,
-) -> Option<PartV1> {
-    let has_same_defaults = Arc::ptr_eq(&previous.defaults, &limits.defaults);
-    if previous.references.is_some() {
-        return Some(if has_same_defaults { PartV1::SameAsPrevious } else { PartV1::ListedAsPrevious });
+fn reference_to_previous(previous: &EffectiveLimits, limits: &EffectiveLimits) -> Option<PartV1> {
+    if Arc::ptr_eq(&previous.defaults, &limits.defaults) {
+        Some(PartV1::SameAsPrevious)
+    } else if previous.references.is_some() {
+        Some(PartV1::ListedAsPrevious)
+    } else {
+        None
     }
-
-    // Releases without tenant records cannot read differences.
-    let has_records = state.tenants().changed_at() > 0;
-    if has_same_defaults && has_records { Some(PartV1::SameAsPrevious) } else { None }
 }
 
 pub(super) fn in_parts<T>(mut all: impl Iterator<Item = T>, max_len: usize) -> impl Iterator<Item = Vec<T>> {

@@ -1,7 +1,7 @@
 //! The form in which the log, the history and snapshots hold the canonical JSON of a configuration.
 //!
-//! A revision is one log entry, which must fit into one peer message. From protocol 8, the proposing node
-//! therefore compresses the JSON. The released layouts have a string there, so the compressed form is a
+//! A revision is one log entry, which must fit into one peer message. The proposing node therefore
+//! compresses the JSON. The released layouts have a string there, so the compressed form is a
 //! string too: `zstd:` and a frame in base64.
 //!
 //! The state machine only decompresses. Unlike compression, that has the same result with every version of
@@ -14,7 +14,6 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::gateway::GatewayConfiguration;
-use config::protocol::{Feature, ProtocolVersion};
 
 /// Maximum size of the stored form and the YAML source of one revision together.
 pub const REVISION_BYTES_MAX: usize = 7 << 19;
@@ -30,12 +29,6 @@ const LEVEL: i32 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooLarge {
     #[error(
-        "the configuration has {0} bytes as JSON, but nodes of an older version support at most \
-         {PLAIN_BYTES_MAX}: upgrade all nodes, and remove `cluster.protocol_max` from their node \
-         configuration"
-    )]
-    ForProtocol(usize),
-    #[error(
         "the configuration has {0} bytes as JSON, but may have at most {max}",
         max = GatewayConfiguration::JSON_BYTES_MAX
     )]
@@ -47,17 +40,13 @@ pub enum TooLarge {
     Compressed(usize),
 }
 
-/// The stored form of `json` in a cluster that uses `protocol`.
-pub fn pack(json: &str, protocol: u16) -> Result<Arc<str>, TooLarge> {
+/// The stored form of `json`.
+pub fn pack(json: &str, _protocol: u16) -> Result<Arc<str>, TooLarge> {
     if json.len() > GatewayConfiguration::JSON_BYTES_MAX {
         return Err(TooLarge::Json(json.len()));
     }
     let stored: Arc<str> =
-        if protocol.supports(Feature::CompressedConfigurations) && json.len() >= COMPRESSED_FROM_BYTES {
-            compress(json).into()
-        } else {
-            json.into()
-        };
+        if json.len() >= COMPRESSED_FROM_BYTES { compress(json).into() } else { json.into() };
     check_size(&stored, None)?;
     Ok(stored)
 }
@@ -65,17 +54,7 @@ pub fn pack(json: &str, protocol: u16) -> Result<Arc<str>, TooLarge> {
 /// Checks that a stored form and its YAML source fit into a log entry.
 pub fn check_size(stored: &str, source: Option<&str>) -> Result<(), TooLarge> {
     let bytes = stored.len() + source.map_or(0, str::len);
-    if !is_compressed(stored) && stored.len() > PLAIN_BYTES_MAX {
-        Err(TooLarge::ForProtocol(stored.len()))
-    } else if bytes > REVISION_BYTES_MAX {
-        Err(TooLarge::Compressed(bytes))
-    } else {
-        Ok(())
-    }
-}
-
-pub(crate) fn is_compressed(stored: &str) -> bool {
-    stored.starts_with(PREFIX)
+    if bytes > REVISION_BYTES_MAX { Err(TooLarge::Compressed(bytes)) } else { Ok(()) }
 }
 
 fn compress(json: &str) -> String {
@@ -105,7 +84,7 @@ mod tests {
     use world::UnixMs;
 
     use super::*;
-    use crate::command::{Command, ConfigChange, ConfigChangeError, Stamped};
+    use crate::command::{ConfigChange, ConfigChangeError, Stamped};
     use crate::digest::Digester;
     use crate::ids::Revision;
     use crate::revisions::{ChangeKind, RevisionNote};
@@ -121,20 +100,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cluster_with_protocol_8_gets_compressed_json() {
-        let json = " ".repeat(PLAIN_BYTES_MAX + 1);
-        assert_eq!(pack(&json[1..], 7).as_deref(), Ok(&json[1..]));
-        assert_eq!(pack(&json, 7), Err(TooLarge::ForProtocol(json.len())));
-        let stored = pack(&json, 8).expect("it fits");
-        assert!(stored.len() < 1_000 && unpack(&stored).expect("intact") == json);
-        assert_eq!(Command::Stamped(change(&stored, 1)).protocol(), 8);
+    fn only_long_json_is_compressed() {
+        let json = " ".repeat(COMPRESSED_FROM_BYTES);
+        assert_eq!(pack(&json[1..], crate::PROTOCOL_MAX).as_deref(), Ok(&json[1..]));
+        let stored = pack(&json, crate::PROTOCOL_MAX).expect("it fits");
+        assert!(stored.len() < 100 && unpack(&stored).expect("intact") == json);
     }
 
     #[test]
     fn json_that_does_not_compress_enough_is_rejected() {
         let noise = (0..400_000).flat_map(|number| Digester::new().number(number).finish().to_le_bytes());
         let json = STANDARD.encode(noise.collect::<Vec<u8>>());
-        assert!(matches!(pack(&json, 8), Err(TooLarge::Compressed(_))));
+        assert!(matches!(pack(&json, crate::PROTOCOL_MAX), Err(TooLarge::Compressed(_))));
     }
 
     #[test]

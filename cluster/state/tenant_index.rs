@@ -1,8 +1,8 @@
 //! Each tenant's settings by the hash under which the ledger and the accounts know the tenant.
 //!
 //! The index is derived from the tenant records and the configuration's entries, under every protocol. It is
-//! therefore neither stored nor part of the digest, and it is complete when a cluster switches to
-//! `Feature::PlanReferences`.
+//! therefore neither stored nor part of the digest, and it is complete when the ledger begins to
+//! refer to it.
 
 use std::sync::Arc;
 

@@ -1,16 +1,12 @@
 //! Keeps the limits of the ledger and of the accounts in step with the tenants' records, entries and plans.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::{PlanName, TenantId};
-use config::quota::{Plan, Tenant};
+use config::ids::TenantId;
 
 use crate::State;
 use crate::accounts::CloseError;
-use crate::key::limit_id;
-use crate::key_limits::KeyOverride;
 use crate::limits::EffectiveLimits;
 use crate::records::Record;
 use crate::tenants::{PeriodClosure, Tenants, TenantsChange, TenantsError};
@@ -43,7 +39,8 @@ impl State {
             return Ok(());
         }
 
-        let mut next = closure.next_records(self.tenants(), &document, self.protocol())?;
+        let capacity = self.old_rules().tenant_capacity();
+        let mut next = closure.next_records_within(self.tenants(), &document, capacity)?;
         self.close_accounts(&closure.keys(&secret), closure.fingerprint())?;
 
         next.changed_at = index;
@@ -63,59 +60,23 @@ impl State {
     pub(crate) fn update_limits(&mut self, ids: &[&TenantId]) {
         self.index_tenants(ids.iter().copied());
 
-        let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
-        if self.has_plan_references() {
-            self.ledger.set_limits(self.referring_limits_of_current_tenants());
+        if self.configuration().is_none() {
+            return;
+        }
+
+        if self.old_rules().before_plan_references() {
+            self.copy_tenant_limits(ids);
         } else {
-            let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
-            let of_keys = self.key_overrides_of(&changed);
-            let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
-            for id in ids {
-                limits.set_tenant(document, &self.records.tenants, &secret, id);
-            }
-            self.ledger.set_limits(limits.with_key_overrides(&of_keys));
-            self.configure_key_accounts(&of_keys);
+            self.ledger.set_limits(self.referring_limits_of_current_tenants());
+            self.configure_tenant_accounts();
         }
-        self.configure_tenant_accounts(ids.iter().copied());
     }
 
-    /// Must follow every change of the configuration. `previous` was active before it. Returns the limits of
-    /// the API keys, if the accounts hold copies that may have changed.
-    pub(crate) fn configure_ledger(&mut self, previous: Option<&GatewayConfiguration>) -> Vec<KeyOverride> {
-        if self.has_plan_references() {
-            let none = GatewayConfiguration::default();
-            let limits =
-                self.referring_limits_after(self.ledger.effective_limits(), previous.unwrap_or(&none));
-            self.ledger.set_limits(limits);
-            return Vec::new();
-        }
-
-        let Some(limits) = self.copied_limits_after(previous) else { return Vec::new() };
-        let key_overrides = self.key_overrides(|_| true);
-        self.ledger.set_limits(limits.with_key_overrides(&key_overrides));
-        key_overrides
-    }
-
-    /// The limits of the active configuration with a copy for each tenant, or `None` if they are unchanged.
-    /// Only the affected tenants are recomputed.
-    fn copied_limits_after(&self, previous: Option<&GatewayConfiguration>) -> Option<EffectiveLimits> {
-        let (secret, active) = self.secret().zip(self.configuration())?;
-        let ids = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
-        let Some(previous) = previous.filter(|previous| ids(previous) == ids(active)) else {
-            return EffectiveLimits::compile(active, self.tenants(), &secret).ok();
-        };
-
-        let is_same = (&previous.quotas, &previous.plans, &previous.tenants)
-            == (&active.quotas, &active.plans, &active.tenants);
-        if is_same {
-            return None;
-        }
-
-        let mut limits = self.ledger.effective_limits().with_defaults_of(active);
-        for id in self.tenants_affected(previous, active) {
-            limits.set_tenant(active, self.tenants(), &secret, &id);
-        }
-        Some(limits)
+    /// Must follow every change of the configuration. `previous` was active before it.
+    pub(crate) fn configure_ledger(&mut self, previous: Option<&GatewayConfiguration>) {
+        let none = GatewayConfiguration::default();
+        let limits = self.referring_limits_after(self.ledger.effective_limits(), previous.unwrap_or(&none));
+        self.ledger.set_limits(limits);
     }
 
     /// # Panics
@@ -124,50 +85,12 @@ impl State {
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
         let copied = EffectiveLimits::compile(document, self.tenants(), &secret);
         let copied = copied.expect("the active configuration has valid limits");
-        let copied = copied.with_key_overrides(&self.key_overrides(|_| true));
+        let copied = copied.with_key_overrides(&self.key_overrides());
 
-        if self.has_plan_references() {
-            self.check_references(&copied);
-        } else {
+        if self.old_rules().before_plan_references() {
             assert!(copied == **self.ledger.effective_limits(), "each tenant has a copy of its limits");
+        } else {
+            self.check_references(&copied);
         }
     }
-
-    /// The tenants whose entry or plan differs between two configurations.
-    pub(crate) fn tenants_affected(
-        &self,
-        active: &GatewayConfiguration,
-        document: &GatewayConfiguration,
-    ) -> Vec<TenantId> {
-        if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
-            return Vec::new();
-        }
-
-        let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
-        let all_plans = active.plans.iter().chain(&document.plans);
-        let changed_plans: BTreeSet<&PlanName> = all_plans.filter(differs).map(|plan| &plan.name).collect();
-        let is_changed_plan =
-            |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| changed_plans.contains(plan));
-
-        // Comparing in both directions finds both removed and added entries.
-        let mut affected = Vec::new();
-        for (entries, others) in [(&active.tenants, &document.tenants), (&document.tenants, &active.tenants)]
-        {
-            for entry in entries {
-                if !contains_entry(others, entry) || is_changed_plan(&entry.plan) {
-                    affected.push(entry.id.clone());
-                }
-            }
-        }
-
-        let records = self.records.tenants.all().filter(|record| is_changed_plan(&record.plan));
-        affected.extend(records.map(|record| record.id.clone()));
-        affected
-    }
-}
-
-/// Whether `entries`, which are sorted by ID, contain one that equals `entry`.
-fn contains_entry(entries: &[Tenant], entry: &Tenant) -> bool {
-    let position = entries.binary_search_by(|other| other.id.cmp(&entry.id));
-    position.is_ok_and(|position| entries[position] == *entry)
 }

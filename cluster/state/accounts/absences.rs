@@ -23,7 +23,7 @@ pub struct Absences {
 }
 
 impl Absences {
-    pub(super) fn starting_at(now: ClusterTime) -> Self {
+    pub(crate) fn starting_at(now: ClusterTime) -> Self {
         Self { holders: Vec::new(), minute_began_at: now }
     }
 

@@ -1,7 +1,5 @@
 //! Applies grants, resets and voids.
 
-use std::collections::BTreeMap;
-
 use config::amount::Unit;
 use world::capacity::Usage;
 
@@ -56,7 +54,8 @@ impl Accounts {
         };
 
         // These steps record the account's figures from before the grant.
-        if self.has_billing {
+        let is_before_billing = self.old_rules().before_billing();
+        if !is_before_billing {
             receipt.id = Some(adjustment.id.clone());
             receipt.granted_before = account.details().topped_up();
             if is_reset {
@@ -70,8 +69,8 @@ impl Accounts {
         }
 
         account.add_grant(amount, is_reset)?;
-        if is_prepaid_credit && !self.has_billing {
-            self.reenable_legacy_thresholds(quota, id, &mut account);
+        if is_prepaid_credit && is_before_billing {
+            self.reenable_old_thresholds(quota, id, &mut account);
         }
         self.update_constraint(quota, id, &mut account, Demand::Met);
         self.save(id, account);
@@ -184,18 +183,6 @@ impl Accounts {
 
             self.change_granted_or_create(current, future, |granted| granted.saturating_add(amount));
             self.change_granted(future, |granted| granted - amount);
-            self.receipts.insert(id, receipt);
-        }
-    }
-
-    /// Fills in `granted_before` for the grants from before protocol 6. The receipts of an account's oldest
-    /// grants may have expired, so this counts down from the account's total, newest grant first.
-    pub(super) fn backfill_granted_before(&mut self) {
-        let mut totals = BTreeMap::new();
-        for (id, mut receipt) in self.receipts.grants_where(|_| true).into_iter().rev() {
-            let total = totals.entry(receipt.account).or_insert_with(|| self.topped_up(receipt.account));
-            *total = total.saturating_sub(receipt.amount);
-            receipt.granted_before = *total;
             self.receipts.insert(id, receipt);
         }
     }

@@ -1,4 +1,4 @@
-//! Keeps the API keys' own limits in the quotas per client, from `Feature::PlanReferences`.
+//! Keeps the API keys' own limits in the quotas per client.
 //!
 //! The hash of a client's key differs in each quota, so a new quota cannot look up an API key's settings. A
 //! backfill copies them instead, some with each log entry. The first report of an API key copies its limit at
@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use config::ids::KeyName;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Quota;
 
 use super::Accounts;
@@ -30,9 +29,6 @@ fn own_limit(quota: &Quota, settings: &KeySettings) -> Option<u64> {
 impl State {
     /// Must follow every change of an API key's settings, and its deletion.
     pub(crate) fn configure_api_key_accounts(&mut self, api_key: &ApiKey) {
-        if !self.protocol().supports(Feature::PlanReferences) {
-            return;
-        }
         let Some(secret) = self.secret() else { return };
 
         // A removed quota is included, so that its restoration needs no backfill.

@@ -5,8 +5,7 @@
 //!    request that is still open.
 //! 3. **Final**: no live holder has a lease in the account, so its bill can no longer change.
 //!
-//! A stream that outlasts its period therefore delays only the bill of its own key. Before protocol 6, every
-//! settled account is final.
+//! A stream that outlasts its period therefore delays only the bill of its own key.
 
 use super::Accounts;
 use super::account::details_of;
@@ -48,14 +47,14 @@ impl Accounts {
         if !self.is_settled(id) {
             return false;
         }
-        if !self.has_billing {
+        if self.old_rules().before_billing() {
             return true;
         }
 
         // The lease of a live holder stands for open requests, whose costs are still to be reported.
         // A lease of 0 is only a place in the queue, and its holder can no longer report to the account.
         let leases = details_of(self.stored(id)).leases.iter();
-        let mut open = leases.filter(|lease| lease.amount > 0 || !self.has_subscriptions());
+        let mut open = leases.filter(|lease| lease.amount > 0 || self.old_rules().before_subscriptions());
         !open.any(|lease| self.holders.is_live(lease.holder))
     }
 
@@ -65,7 +64,7 @@ impl Accounts {
     }
 
     fn has_open_requests(&self, id: AccountId, holder: HolderId) -> bool {
-        self.has_billing && self.lease(id, holder) > 0
+        !self.old_rules().before_billing() && self.lease(id, holder) > 0
     }
 
     /// The nodes whose reports an account of an ended period still needs in order to become final.

@@ -24,7 +24,7 @@ pub struct Terms {
 
 impl Terms {
     /// Converts a configured limit to the ledger's unit. `None` if the limit does not suit the quota.
-    pub(super) fn of(quota: &Quota, limit: LimitValue) -> Option<Self> {
+    pub(crate) fn of(quota: &Quota, limit: LimitValue) -> Option<Self> {
         let amount = limit.amount()?;
         let limit = match amount.finite() {
             Some(limit) => quota.unit.scale(limit).ok()?,
@@ -76,11 +76,11 @@ impl TenantOverride {
 impl Accounts {
     /// The terms with which a key's period ended, for an account whose first report arrives after that.
     /// For a quota whose overrides hold copies.
-    pub(super) fn terms_at_end(&self, quota: &AccountQuota, key: Key, end: Minute) -> Terms {
+    pub(crate) fn terms_at_end(&self, quota: &AccountQuota, key: Key, end: Minute) -> Terms {
         let tenant = quota.overrides.of(key.tenant);
         let terms =
             tenant.recorded_terms(end, |_| true).cloned().unwrap_or_else(|| quota.terms(key, tenant.view()));
-        if !self.has_subscriptions() || !quota.definition.is_per_client() {
+        if self.old_rules().before_subscriptions() || !quota.definition.is_per_client() {
             return terms;
         }
 

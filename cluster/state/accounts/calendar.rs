@@ -83,7 +83,7 @@ impl Accounts {
             self.calendar.last_jump = Some(CalendarJump { from, to, at: self.now });
         }
 
-        if self.has_pledges() {
+        if !self.old_rules().before_credit_pledges() {
             self.absences.on_minute_end(&self.holders, from, self.now);
         }
         self.quotas.advance(to);
@@ -101,7 +101,7 @@ impl Accounts {
         self.note_set_back();
         self.large_draws_from = self.large_draws_from.map(|from| from.min(to + 1));
 
-        if self.has_billing {
+        if !self.old_rules().before_billing() {
             self.move_grants_back();
         }
     }

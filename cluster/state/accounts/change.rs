@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use config::protocol::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, HolderId, Minute};
@@ -27,7 +26,7 @@ pub enum CalendarChange {
     Advance(Minute),
     /// An operator repairs a calendar that ran ahead. Ignored unless it is earlier than the calendar.
     SetBack(Minute),
-    /// From protocol 11: the calendar stays, and the next part of the due tenant changes and of the renames
+    /// The calendar stays, and the next part of the due tenant changes and of the renames
     /// is applied.
     CatchUp,
 }
@@ -38,7 +37,7 @@ pub enum AccountCommand {
     Register(Registration),
     Report(Report),
     Adjust(Adjustment),
-    /// Before protocol 6: records that webhooks were sent for these accounts, up to this share of the limit,
+    /// Only in old logs: records that webhooks were sent for these accounts, up to this share of the limit,
     /// in millionths.
     MarkNotified(Vec<(AccountId, u32)>),
     MarkDelivered(Vec<Delivered>),
@@ -67,16 +66,9 @@ impl AccountCommand {
         }
     }
 
-    /// The protocol that introduced it.
+    /// The protocol that a node must support in order to apply it.
     pub fn protocol(&self) -> u16 {
-        match self {
-            Self::Register(_) | Self::Report(_) | Self::Adjust(_) | Self::MarkNotified(_) => {
-                Feature::Accounts.since()
-            }
-            Self::MarkDelivered(_) | Self::Void(..) => Feature::Billing.since(),
-            Self::LocalReport(_) => Feature::AccountLocalShares.since(),
-            Self::Recall(_) => Feature::CreditPrefetch.since(),
-        }
+        crate::PROTOCOL_MIN
     }
 
     /// Whether it is an operator's change, whose outcome is [`AccountOutcome::Adjusted`].
@@ -141,7 +133,7 @@ pub struct Report {
     /// A version of the accounts. The holder has reported everything that it drew under older versions,
     /// and will not act on them again.
     pub synced_version: u64,
-    /// The holder has reported all requests of the periods that end by this minute. From protocol 6, it may
+    /// The holder has reported all requests of the periods that end by this minute. It may
     /// have leases for open requests.
     pub settled_until: Minute,
     pub items: Vec<ReportItem>,
@@ -178,7 +170,7 @@ impl ReportItem {
     /// because no amount has this bit, and a holder with a queue does not prefetch.
     pub(crate) const QUEUED: u64 = 1 << 63;
 
-    /// From protocol 7: the second of cluster time in which the holder's oldest queued request arrived. It is
+    /// The second of cluster time in which the holder's oldest queued request arrived. It is
     /// sent in `prefetch`.
     pub fn queued_since(&self) -> Option<u64> {
         self.prefetch.checked_sub(Self::QUEUED)
@@ -200,7 +192,7 @@ impl ReportItem {
         }
     }
 
-    /// From protocol 6: the amount of a request that was rejected because it did not fit the account. It is
+    /// The amount of a request that was rejected because it did not fit the account. It is
     /// sent in `needed_min`, which is otherwise unused while no request waits.
     pub fn rejected(&self) -> Option<u64> {
         if self.needed == 0 && self.needed_min > 0 { Some(self.needed_min) } else { None }

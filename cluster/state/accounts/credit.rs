@@ -117,7 +117,7 @@ impl Accounts {
     /// reservations that a cost displaces.
     fn left_before_credit(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u64 {
         let mut left = u64::MAX;
-        if self.has_pledges() {
+        if !self.old_rules().before_credit_pledges() {
             left = clamp_to_u64(self.balance(quota, id, account).remaining);
         }
         if account.has_soft_limit() && quota.definition.spends_credit_before_overage() {

@@ -7,7 +7,7 @@ use crate::paged::{PageKey, Paged};
 
 /// Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DigestedTable<K, V> {
+pub(crate) struct DigestedTable<K, V> {
     entries: Paged<K, V>,
     /// Wrapping sum of the entries' digests.
     digest: u64,

@@ -39,7 +39,7 @@ impl FixedWindows {
         Arc::make_mut(&mut self.store)
     }
 
-    /// Adds nothing if there are none, as before protocol 9.
+    /// Adds nothing if there are none.
     pub fn digest(&self, into: &mut Digester) {
         into.unless_default(&self.store.digest()).unless_default(&self.cursor);
     }

@@ -79,7 +79,7 @@ impl Accounts {
         })
     }
 
-    pub(super) fn topped_up(&self, id: AccountId) -> u64 {
+    pub(crate) fn topped_up(&self, id: AccountId) -> u64 {
         details_of(self.store.find(id).as_deref()).topped_up()
     }
 
@@ -124,7 +124,7 @@ impl Accounts {
     /// Whether a receipt outlives [`ID_RETENTION`], because it explains a bill that is still stored, or
     /// prepaid credit that can still be spent.
     fn keeps_old_receipt(&self, receipt: &Receipt) -> bool {
-        if !self.has_billing || !self.has_account(receipt.account) {
+        if self.old_rules().before_billing() || !self.has_account(receipt.account) {
             return false;
         }
         // Old receipts must leave room for new grants.

@@ -1,6 +1,6 @@
 //! The final accounts, packed into blocks (docs/internals/accounts.md, "History").
 //!
-//! From protocol 11, the sweep moves an account here once it is final and no webhook is due for it. Reports
+//! The sweep moves an account here once it is final and no webhook is due for it. Reports
 //! and the sweep of open accounts then no longer copy or visit it. An account that changes after all, for
 //! example because the calendar was set back, becomes an open one again.
 
@@ -117,7 +117,7 @@ impl Accounts {
     /// Stores a settled account, in the history if nothing is left to do for it.
     pub(super) fn save_settled(&mut self, id: AccountId, account: Account) {
         let is_at_rest = self.is_final(id) && !account.is_notice_pending() && self.pledges.get(id).is_none();
-        if self.has_history() && is_at_rest {
+        if !self.old_rules().before_account_history() && is_at_rest {
             self.history_sweep.packed_until = self.history_sweep.packed_until.max(self.settled_until());
             self.store.pack(id, &account);
         } else {

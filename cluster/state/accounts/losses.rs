@@ -54,7 +54,7 @@ impl ReportItem {
     /// because the ledger computes the overage of a budget itself, and slots have no losses.
     const WAIVED: u64 = 1 << 63;
 
-    /// From protocol 9: the part of `lost` that does not count against the limit. The rest always counts.
+    /// The part of `lost` that does not count against the limit. The rest always counts.
     /// `None` if `on_crash` decides about all of it.
     pub fn waived(&self) -> Option<u64> {
         if self.lost == 0 { None } else { self.overage.checked_sub(Self::WAIVED) }
@@ -106,12 +106,11 @@ impl Accounts {
         }
     }
 
-    /// The accounts that have settled losses. Snapshots store these after the accounts.
+    /// The fixed windows that have settled losses. Snapshots store these after the windows.
     pub(super) fn settled_losses(&self) -> impl Iterator<Item = (AccountId, SettledLosses)> + Send {
-        let accounts = self.in_older_layouts().chain(self.fixed_windows.store.after(None));
-        accounts
-            .map(|(id, account)| (*id, account.details().settled_losses))
-            .filter(|(_, losses)| *losses != SettledLosses::NONE)
+        let windows = self.fixed_windows.store.after(None);
+        let settled = windows.map(|(id, account)| (*id, account.details().settled_losses));
+        settled.filter(|(_, losses)| *losses != SettledLosses::NONE)
     }
 
     pub(super) fn restore_settled_losses(&mut self, id: AccountId, losses: SettledLosses) {

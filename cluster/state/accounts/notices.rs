@@ -1,10 +1,9 @@
 //! Usage webhooks. An account records which events are due and which were delivered, so each is sent once,
 //! whichever node leads.
 //!
-//! From protocol 6, the events follow the customer's situation: a rejected request counts as 100 %, and a
-//! threshold is enabled again when an upgrade or a top-up takes the usage below it.
+//! The events follow the customer's situation: a rejected request counts as 100 %, and a threshold is enabled
+//! again when an upgrade or a top-up takes the usage below it.
 
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Threshold;
 use serde::{Deserialize, Serialize};
 
@@ -78,12 +77,9 @@ pub struct Delivered {
 }
 
 impl AccountCommand {
-    /// Records deliveries, in the form that `protocol` supports.
-    pub fn delivered(marks: Vec<Delivered>, protocol: u16) -> Self {
-        if protocol.supports(Feature::Billing) {
-            return Self::MarkDelivered(marks);
-        }
-        Self::MarkNotified(marks.iter().map(|mark| (mark.account, mark.share)).collect())
+    /// Records deliveries.
+    pub fn delivered(marks: Vec<Delivered>, _protocol: u16) -> Self {
+        Self::MarkDelivered(marks)
     }
 }
 
@@ -211,7 +207,7 @@ impl Accounts {
     }
 
     /// The highest share of `notify_at` that the account's usage is at, in millionths, or 0.
-    pub(super) fn reached_share(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u32 {
+    pub(crate) fn reached_share(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u32 {
         let includes_nothing = account.has_soft_limit() && account.covered() == 0;
         if quota.definition.notify_at.is_empty() || account.covered() == UNLIMITED || includes_nothing {
             return 0;
@@ -236,31 +232,13 @@ impl Accounts {
             u64::try_from(self.consumed(quota, id, account)).unwrap_or(UNLIMITED);
     }
 
-    /// Before protocol 6: enables the thresholds again that a top-up of prepaid credit has taken the usage
-    /// below. Saving the account then recomputes `reached`.
-    pub(super) fn reenable_legacy_thresholds(
-        &self,
-        quota: &AccountQuota,
-        id: AccountId,
-        account: &mut Account,
-    ) {
-        let reached = self.reached_share(quota, id, account);
-        let details = account.details_mut();
-        details.reached = 0;
-        details.notified = details.notified.min(reached);
-    }
-
     /// Recomputes which webhooks are due. Must follow every change of an account that is not final.
     pub(super) fn update_events(&self, quota: &AccountQuota, id: AccountId, account: &mut Account) {
+        if self.old_rules().before_billing() {
+            return self.update_old_thresholds(quota, id, account);
+        }
         let mut reached = self.reached_share(quota, id, account);
         let reached_before = account.details().reached;
-        if !self.has_billing {
-            // Before protocol 6, thresholds are the only events, and a falling share is ignored.
-            if reached > reached_before {
-                account.details_mut().reached = reached;
-            }
-            return;
-        }
 
         // An exhausted key counts as 100 %, even if a remainder is left that its requests do not fit into.
         let mut events = account.details().events;
@@ -328,7 +306,7 @@ impl Accounts {
 
     /// Whether a holder must report that a request of `amount` did not fit, so that webhooks are sent.
     pub(crate) fn needs_rejection_report(&self, position: &Position<'_>, amount: u64) -> bool {
-        if !self.has_billing || position.quota.notify_at.is_empty() {
+        if position.quota.notify_at.is_empty() {
             return false;
         }
 

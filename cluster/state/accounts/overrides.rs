@@ -1,5 +1,5 @@
-//! What a quota stores per tenant: its moved and closed periods. Before `Feature::PlanReferences`, also a copy of
-//! its plan and its limit; see `references`.
+//! What a quota stores per tenant: its moved and closed periods. Before protocol 11, also a copy of its
+//! plan and its limit; see `references`.
 
 use config::ids::PlanName;
 use config::period::Cycle;
@@ -40,7 +40,7 @@ static NO_OVERRIDE: TenantOverride = TenantOverride {
 
 /// The overrides of one quota, by tenant hash. Those of API keys are stored by the value of their quota key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Overrides {
+pub(crate) struct Overrides {
     by_tenant: Paged<u64, TenantOverride>,
     /// Wrapping sum of the overrides' digests.
     pub digest: u64,

@@ -112,7 +112,7 @@ impl Accounts {
     /// Whether `credit` backs further leases of an account. It does while the account may pay a part of their
     /// cost. Afterwards there is nothing to divide, and holders lease from the credit's own account.
     pub(super) fn backs_leases(&self, id: AccountId, balance: &Balance, credit: &Credit) -> bool {
-        self.has_pledges() && balance.remaining > self.unbacked(id, balance, credit)
+        !self.old_rules().before_credit_pledges() && balance.remaining > self.unbacked(id, balance, credit)
     }
 
     /// What absent holders have of an account, if `credit` forgives crashes and so pledges nothing for them.

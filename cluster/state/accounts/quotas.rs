@@ -37,7 +37,7 @@ pub(crate) struct Schedule {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct AccountQuota {
+pub(crate) struct AccountQuota {
     pub definition: Arc<Quota>,
     pub schedule: Schedule,
     pub overrides: Overrides,
@@ -195,7 +195,7 @@ impl AccountQuota {
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Quotas(Arc<BTreeMap<LimitId, Arc<AccountQuota>>>);
+pub(crate) struct Quotas(Arc<BTreeMap<LimitId, Arc<AccountQuota>>>);
 
 impl Quotas {
     pub fn get(&self, id: LimitId) -> Option<&AccountQuota> {

@@ -67,7 +67,7 @@ impl Receipt {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Receipts {
+pub(crate) struct Receipts {
     by_id: Paged<AdjustmentId, Receipt>,
     pub shares: Shares,
     /// Wrapping sum of the receipts' digests.

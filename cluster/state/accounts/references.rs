@@ -1,8 +1,8 @@
 //! Resolves a key's plan, limit and billing cycle.
 //!
-//! From `Feature::PlanReferences`, they are looked up in the tenant's record and in the quota's table of
-//! plans, so an edit of a plan visits no tenant. Before it, each tenant's override holds a copy. A quota that
-//! was already removed at the switch keeps its copies until it is restored.
+//! They are looked up in the tenant's record and in the quota's table of plans, so an edit of a plan visits
+//! no tenant. Before protocol 11, each tenant's override holds a copy. A quota that was already removed at
+//! that switch keeps its copies until it is restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub struct PlanTerms {
 
 /// All plans of the configuration, for one quota. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PlanTable {
+pub(crate) struct PlanTable {
     pub by_name: Arc<BTreeMap<PlanName, PlanTerms>>,
     digest: u64,
 }
@@ -109,7 +109,7 @@ pub struct Backfill {
 
 /// What a quota needs in order to resolve terms on lookup, now and at earlier moments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct References {
+pub(crate) struct References {
     pub plans: PlanTable,
     /// The API keys' own limits, by the value of their quota key. They are not capped by the tenant's.
     pub key_limits: DigestedTable<u64, u64>,
@@ -156,7 +156,7 @@ pub(super) fn is_by_tenant(quota: &Quota) -> bool {
 
 /// One tenant in one quota.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TenantView<'a> {
+pub(crate) struct TenantView<'a> {
     pub stored: &'a TenantOverride,
     pub cycle: Cycle,
     plan: Option<&'a PlanName>,
@@ -178,7 +178,7 @@ impl TenantView<'_> {
 
 impl TenantOverride {
     /// The tenant according to the copies in this override.
-    pub(super) fn view(&self) -> TenantView<'_> {
+    pub(crate) fn view(&self) -> TenantView<'_> {
         let amounts = self.limit.map(|limit| Amounts { limit, included: self.included });
         TenantView { stored: self, cycle: self.cycle, plan: self.plan.as_ref(), amounts }
     }

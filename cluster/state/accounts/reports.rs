@@ -1,7 +1,5 @@
 //! Applies a holder's report: books its usage exactly once, then leases what it needs.
 
-use config::protocol::{Feature, ProtocolVersion};
-
 use super::Accounts;
 use super::account::{Account, Lease};
 use super::balance::clamp_to_u64;
@@ -21,7 +19,7 @@ impl Accounts {
             return;
         }
         // The preceding report is lost or late. The holder sends both reports again.
-        if entry.protocol.supports(Feature::Pipelining) && report.seq != holder.seq + 1 {
+        if !entry.old_rules().before_pipelining() && report.seq != holder.seq + 1 {
             return;
         }
 
@@ -87,7 +85,7 @@ impl Accounts {
         if !self.has_ended(id) {
             let demand = if quota.is_concurrency() {
                 self.lease_slots(&mut account, holder, item)
-            } else if self.has_billing
+            } else if !self.old_rules().before_billing()
                 && let Some(amount) = item.rejected()
             {
                 self.record_rejection(quota, id, &mut account, amount);
@@ -105,7 +103,7 @@ impl Accounts {
 
         if let Some(credit_key) = credit_key
             && has_waiting_requests
-            && entry.protocol.supports(Feature::CreditPrefetch)
+            && !entry.old_rules().before_credit_prefetch()
         {
             self.recall_credit(id, credit_key);
         }
@@ -113,12 +111,12 @@ impl Accounts {
 
     /// Adds the item's usage, overage and losses to the account.
     pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
-        if self.has_waivers
+        if !self.old_rules().before_waivers()
             && let Some(waived) = item.waived()
         {
             account.bill(&quota.definition, item.used);
             account.details_mut().settled_losses.add(item.lost, waived);
-        } else if self.has_billing && !quota.is_concurrency() {
+        } else if !self.old_rules().before_billing() && !quota.is_concurrency() {
             // The ledger computes overage from the totals, and ignores how the holder has divided the cost.
             account.bill(&quota.definition, item.used.saturating_add(item.overage));
         } else {

@@ -18,7 +18,7 @@ const PAGES: usize = 1 << 13;
 
 /// Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Room {
+pub(crate) struct Room {
     limit: u64,
     /// The accounts that count against `limit`.
     used: u64,

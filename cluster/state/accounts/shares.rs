@@ -21,7 +21,7 @@ pub(super) fn owner(key: Key) -> u64 {
 
 /// Cheap to clone. An entry without an owner counts only towards the total.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shares {
+pub(crate) struct Shares {
     limit: u64,
     total: u64,
     by_owner: Paged<u64, u64>,

@@ -11,13 +11,10 @@ use super::history::HistorySweep;
 use super::ids::AccountId;
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
-use super::receipts::{AdjustmentId, Receipt};
 use crate::ids::LimitId;
 use crate::layouts::account::{AccountV1, BillingV1};
 use crate::layouts::accounts_parts::{AccountsHeadV1, AccountsPartV1};
 use crate::layouts::block::BlockV1;
-use crate::layouts::quota::OverrideBillingV1;
-use crate::layouts::receipt::GrantEntryV1;
 use crate::snapshot::{PART_MAX, in_parts};
 
 /// An account can have several kilobytes of label and model names.
@@ -50,16 +47,10 @@ impl Accounts {
     pub(super) fn snapshot_parts(&self) -> impl Iterator<Item = AccountsPartV1> + Send {
         let billing = self.has_billing.then(|| AccountsPartV1::Billing(self.gaps.clone()));
         let large_draws = self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom);
-        let quotas = self.quotas.iter().flat_map(|(id, quota)| self.quota_parts(id, quota));
+        let quotas = self.quotas.iter().flat_map(|(id, quota)| Self::quota_parts(id, quota));
 
-        let accounts =
-            in_parts(self.in_older_layouts(), ACCOUNTS_PER_PART).map(|list| self.accounts_part(&list));
-
-        let paid = self.in_older_layouts().map(|(id, account)| (*id, account.details().paid_by_credit));
-        let paid_by_credit =
-            in_parts(paid.filter(|(_, paid)| *paid > 0), PART_MAX).map(AccountsPartV1::PaidByCredit);
-
-        let receipts = in_parts(self.receipts.after(None), PART_MAX).map(|list| self.receipts_part(&list));
+        let receipts = self.receipts.after(None).map(|(id, receipt)| (*id, receipt.into(), receipt.into()));
+        let receipts = in_parts(receipts, PART_MAX).map(AccountsPartV1::ReceiptsV2);
 
         let fixed_windows = self.fixed_windows.store.after(None).map(with_billing);
         let fixed_windows = in_parts(fixed_windows, ACCOUNTS_PER_PART).map(AccountsPartV1::FixedWindows);
@@ -75,8 +66,6 @@ impl Accounts {
             .chain(billing)
             .chain(large_draws)
             .chain(quotas)
-            .chain(accounts)
-            .chain(paid_by_credit)
             .chain(self.block_parts())
             .chain(receipts)
             .chain(fixed_windows)
@@ -90,17 +79,9 @@ impl Accounts {
             .chain(self.terms_parts().map(AccountsPartV1::Terms))
     }
 
-    /// The accounts that a snapshot does not store in blocks: all before protocol 11, and then none.
-    pub(super) fn in_older_layouts(&self) -> impl Iterator<Item = &(AccountId, Account)> + Send {
-        let accounts = if self.has_history() { None } else { Some(self.store.after(None)) };
-        accounts.into_iter().flatten()
-    }
-
-    /// Empty before protocol 11.
     fn block_parts(&self) -> impl Iterator<Item = AccountsPartV1> + Send {
-        let open = if self.has_history() { Some(self.store.after(None)) } else { None };
-        let open = open.into_iter().flatten();
-        let open = open.map(|(id, account)| BlockV1::new(*id, &Block::of(id.period, account)));
+        let open =
+            self.store.after(None).map(|(id, account)| BlockV1::new(*id, &Block::of(id.period, account)));
 
         let history = self.store.history().blocks_after(None).map(|(id, block)| BlockV1::new(*id, block));
         let sweep = if self.history_sweep == HistorySweep::default() {
@@ -134,48 +115,19 @@ impl Accounts {
     }
 
     /// The definition comes first, because the other parts are restored into the quota that it creates.
-    fn quota_parts(&self, id: LimitId, quota: &AccountQuota) -> impl Iterator<Item = AccountsPartV1> + Send {
+    fn quota_parts(id: LimitId, quota: &AccountQuota) -> impl Iterator<Item = AccountsPartV1> + Send {
         let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
         let definition = AccountsPartV1::Quota(id, json, (&quota.schedule).into());
-        let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, (&quota.schedule).into()));
+        let history = AccountsPartV1::QuotaHistory(id, (&quota.schedule).into());
 
-        let overrides =
-            in_parts(quota.overrides.iter(), PART_MAX).map(move |list| self.overrides_part(id, &list));
+        let overrides = quota.overrides.iter().map(|(hash, tenant)| (*hash, tenant.into(), tenant.into()));
+        let overrides = in_parts(overrides, PART_MAX).map(move |list| AccountsPartV1::OverridesV2(id, list));
 
         let with_closed = quota.overrides.iter().filter(|(_, tenant)| !tenant.closed.is_empty());
         let closed = with_closed
             .map(move |(hash, tenant)| AccountsPartV1::ClosedPeriods(id, *hash, tenant.closed.clone()));
 
-        std::iter::once(definition).chain(history).chain(overrides).chain(closed)
-    }
-
-    fn accounts_part(&self, accounts: &[&(AccountId, Account)]) -> AccountsPartV1 {
-        let accounts = accounts.iter().copied();
-        if self.has_billing {
-            AccountsPartV1::AccountsV2(accounts.map(with_billing).collect())
-        } else {
-            AccountsPartV1::Accounts(accounts.map(|(id, account)| (*id, account.into())).collect())
-        }
-    }
-
-    fn overrides_part(&self, quota: LimitId, overrides: &[&(u64, TenantOverride)]) -> AccountsPartV1 {
-        let overrides = overrides.iter();
-        if self.has_billing {
-            let stored = overrides.map(|(hash, tenant)| (*hash, tenant.into(), tenant.into()));
-            AccountsPartV1::OverridesV2(quota, stored.collect())
-        } else {
-            AccountsPartV1::Overrides(quota, overrides.map(|(hash, tenant)| (*hash, tenant.into())).collect())
-        }
-    }
-
-    fn receipts_part(&self, receipts: &[&(AdjustmentId, Receipt)]) -> AccountsPartV1 {
-        let receipts = receipts.iter();
-        if self.has_billing {
-            let stored = receipts.map(|(id, receipt)| (*id, receipt.into(), receipt.into()));
-            AccountsPartV1::ReceiptsV2(stored.collect())
-        } else {
-            AccountsPartV1::Receipts(receipts.map(|(id, receipt)| (*id, receipt.into())).collect())
-        }
+        [definition, history].into_iter().chain(overrides).chain(closed)
     }
 
     /// A quota that cannot be restored is skipped. The snapshot's digest then does not match.
@@ -195,24 +147,6 @@ impl Accounts {
                     self.quotas.insert(id, AccountQuota::new(definition, schedule.into()));
                 }
             }
-            AccountsPartV1::Overrides(id, overrides) => {
-                let Some(quota) = self.quotas.get_mut(id) else { return };
-                for (hash, tenant) in overrides {
-                    quota.overrides.set(hash, tenant.restore(OverrideBillingV1::default()));
-                }
-            }
-            AccountsPartV1::Accounts(accounts) => {
-                for (id, account) in accounts {
-                    self.store.set(id, account.restore(None));
-                }
-            }
-            AccountsPartV1::Receipts(receipts) => {
-                for (id, receipt) in receipts {
-                    self.receipts.insert(id, receipt.restore(GrantEntryV1::default()));
-                }
-            }
-
-            // The parts of protocol 6.
             AccountsPartV1::Billing(gaps) => {
                 self.has_billing = true;
                 self.gaps = gaps;
@@ -228,30 +162,16 @@ impl Accounts {
                     quota.overrides.set(hash, tenant.restore(billing));
                 }
             }
-            AccountsPartV1::AccountsV2(accounts) => {
-                for (id, account, billing) in accounts {
-                    self.store.set(id, account.restore(billing));
-                }
-            }
             AccountsPartV1::ReceiptsV2(receipts) => {
                 for (id, receipt, entry) in receipts {
                     self.receipts.insert(id, receipt.restore(entry));
                 }
             }
-
-            // The parts of protocol 9.
             AccountsPartV1::LargeDrawsFrom(minute) => self.large_draws_from = Some(minute),
             AccountsPartV1::ClosedPeriods(id, hash, closed) => {
                 let Some(quota) = self.quotas.get_mut(id) else { return };
                 let tenant = TenantOverride { closed, ..quota.overrides.of(hash).clone() };
                 quota.overrides.set(hash, tenant);
-            }
-            AccountsPartV1::PaidByCredit(amounts) => {
-                for (id, paid) in amounts {
-                    let Some(mut account) = self.store.get(id).cloned() else { continue };
-                    account.details_mut().paid_by_credit = paid;
-                    self.store.set(id, account);
-                }
             }
             AccountsPartV1::FixedWindows(accounts) => {
                 for (id, account, billing) in accounts {
@@ -266,8 +186,6 @@ impl Accounts {
             }
             AccountsPartV1::Journals(journals) => self.journals = journals,
             AccountsPartV1::FixedWindowCursor(id) => self.fixed_windows.cursor = Some(id),
-
-            // The parts of protocol 10.
             AccountsPartV1::CreditPledges(secret, absences) => {
                 self.secret = Some(secret);
                 self.absences = absences;
@@ -278,8 +196,6 @@ impl Accounts {
                 }
             }
             AccountsPartV1::PledgeCursor(id) => self.pledges.cursor = Some(id),
-
-            // The parts of protocol 11.
             AccountsPartV1::OpenAccounts(blocks) => {
                 for (id, account) in blocks.into_iter().filter_map(BlockV1::restore_account) {
                     self.store.set(id, account);
@@ -292,6 +208,13 @@ impl Accounts {
             }
             AccountsPartV1::HistorySweep(sweep) => self.history_sweep = sweep,
             AccountsPartV1::Terms(part) => self.restore_terms(part),
+            AccountsPartV1::Overrides(id, overrides) => self.restore_old_overrides(id, overrides),
+            AccountsPartV1::Accounts(accounts) => {
+                self.restore_old_accounts(accounts.into_iter().map(|(id, account)| (id, account, None)))
+            }
+            AccountsPartV1::AccountsV2(accounts) => self.restore_old_accounts(accounts),
+            AccountsPartV1::Receipts(receipts) => self.restore_old_receipts(receipts),
+            AccountsPartV1::PaidByCredit(amounts) => self.restore_paid_by_credit(amounts),
         }
     }
 }

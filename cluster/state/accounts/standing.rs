@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota};
 use world::bounds::SizeBound;
 
@@ -32,7 +31,7 @@ pub(crate) enum Standing {
 
 /// The places that name tenants. They are shared with the state, and are in its digest and snapshots already.
 #[derive(Clone)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     tenants: Arc<Tenants>,
     keyring: Arc<Keyring>,
     configuration: Arc<GatewayConfiguration>,
@@ -76,11 +75,6 @@ fn has_invented_part(quota: &Quota, label: &Label) -> bool {
 }
 
 impl Accounts {
-    /// Whether the rules of `Feature::AccountHistory` apply.
-    pub(super) fn has_history(&self) -> bool {
-        self.directory.is_some()
-    }
-
     pub(super) fn standing(&self, quota: &AccountQuota, key: Key, label: &Label) -> Standing {
         let Some(directory) = &self.directory else { return Standing::Unknown };
         // Fixed windows have no labels.
@@ -117,7 +111,7 @@ impl Accounts {
     #[cold]
     fn has_room_in_full_table(&self, quota: &AccountQuota, key: Key, label: &Label) -> bool {
         SizeBound::Accounts.count_reached();
-        if !self.has_history() {
+        if self.old_rules().before_account_history() {
             return false;
         }
         if self.store.room().admits(key, self.standing(quota, key, label)) {
@@ -151,7 +145,7 @@ impl State {
 
     /// `None` if the accounts have the current one, or need none.
     fn changed_directory(&self) -> Option<Directory> {
-        if self.accounts().version == 0 || !self.protocol().supports(Feature::AccountHistory) {
+        if self.accounts().version == 0 || self.old_rules().before_account_history() {
             return None;
         }
 

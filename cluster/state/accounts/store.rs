@@ -23,7 +23,7 @@ const PAGES: usize = 1 << 15;
 const NOTICE_PAGES: usize = 1 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Store {
+pub(crate) struct Store {
     open: Paged<AccountId, Account>,
     /// It has as many pages as `open`, so both are in the same order.
     history: History,

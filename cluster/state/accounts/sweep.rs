@@ -17,7 +17,7 @@ use crate::ids::LimitId;
 /// Accounts that an entry visits in addition to two per item, so that the sweep outruns new keys.
 pub(super) const SWEEP_MIN: usize = 4;
 /// Accounts that a change of the calendar or of the configuration visits.
-pub(super) const SWEEP_LARGE: usize = 2048;
+pub(crate) const SWEEP_LARGE: usize = 2048;
 /// How long a pass takes at most, however few requests there are.
 const PASS_MINUTES: u64 = 10;
 /// How long the prepaid credit of a removed quota is kept.
@@ -47,14 +47,11 @@ impl Accounts {
     /// How many entries without commands the leader should write per minute, because each sweeps as much as a
     /// change of the calendar does.
     pub(crate) fn extra_sweeps(&self) -> u64 {
-        if !self.has_history() {
-            return 0;
-        }
         self.open_row_count().max(self.store.history().totals().blocks) / (PASS_MINUTES * SWEEP_LARGE as u64)
     }
 
     /// Visits the next `budget` accounts. After the last account, the next call starts a new pass.
-    pub(super) fn sweep(&mut self, budget: usize) {
+    pub(crate) fn sweep(&mut self, budget: usize) {
         #[cfg(test)]
         let budget = budget.min(super::tests::SWEEP_MAX.get());
 
@@ -110,7 +107,7 @@ impl Accounts {
     }
 
     fn delete(&mut self, id: AccountId) {
-        if self.has_billing
+        if !self.old_rules().before_billing()
             && let Some(end) = self.bounds(id).end()
         {
             self.record_deletion(id.key.limit, end);

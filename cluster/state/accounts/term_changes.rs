@@ -1,5 +1,5 @@
-//! Applies changes of plans, defaults and tenant records from `Feature::PlanReferences`, and records the values
-//! that they replace for `replay`. The cost depends only on the size of the change.
+//! Applies changes of plans, defaults and tenant records, and records the values that they replace for
+//! `replay`. The cost depends only on the size of the change.
 
 use std::collections::BTreeSet;
 

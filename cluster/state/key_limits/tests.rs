@@ -4,6 +4,7 @@ use config::quota::Limit;
 use world::UnixMs;
 
 use super::*;
+use crate::PROTOCOL_MAX;
 use crate::accounts::fixture::Ledger;
 use crate::command::{Command, Outcome};
 use crate::keyring::{KeyHash, KeyUpdate};
@@ -27,8 +28,7 @@ fn change(ledger: &mut Ledger, change: KeyringChange) {
 
 /// The API key `ci` of the tenant `acme` has a limit of 50 in both quotas.
 fn ledger() -> Ledger {
-    let mut ledger = Ledger::new(1, QUOTAS);
-    ledger.apply(&Command::SetProtocol(7));
+    let mut ledger = Ledger::with_protocol(PROTOCOL_MAX, 1, QUOTAS);
     let key = ApiKey {
         name: name(),
         tenant: TenantId::parse("acme").ok(),

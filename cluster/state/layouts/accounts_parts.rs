@@ -23,7 +23,8 @@ use crate::accounts::{
 use crate::ids::{ClusterTime, Key, LimitId, RaftId};
 use crate::secret::SecretKey;
 
-/// Variants are only appended.
+/// Variants are only appended. `Overrides`, `Accounts`, `Receipts`, `AccountsV2` and `PaidByCredit` occur
+/// only in old snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountsPartV1 {
     Head(Box<AccountsHeadV1>),
@@ -44,7 +45,7 @@ pub enum AccountsPartV1 {
     FixedWindows(Vec<(AccountId, AccountV1, Option<BillingV1>)>),
     FixedWindowCursor(AccountId),
     Journals(Arc<Vec<(u128, u64)>>),
-    /// The accounts follow the rules of `Feature::Waivers`.
+    /// The accounts follow the rules of protocol 9 for waived losses.
     Waivers,
     /// Of preceding accounts.
     SettledLosses(Vec<(AccountId, SettledLosses)>),
@@ -57,12 +58,12 @@ pub enum AccountsPartV1 {
     /// To and from preceding accounts.
     Pledges(Vec<(AccountId, Pledge)>),
     PledgeCursor(AccountId),
-    /// From protocol 11, instead of `AccountsV2`: a block for each open account.
+    /// A block for each open account.
     OpenAccounts(Vec<BlockV1>),
-    /// From protocol 11: packed final accounts.
+    /// Packed final accounts.
     History(Vec<BlockV1>),
     HistorySweep(HistorySweep),
-    /// From protocol 11: what the preceding quotas need in order to look up terms.
+    /// What the preceding quotas need in order to look up terms.
     Terms(TermsPartV1),
 }
 

@@ -1,4 +1,4 @@
-//! From protocol 11: the accounts of a [`Block`]. Its bytes are the same in memory and in snapshots, so
+//! The accounts of a [`Block`]. Its bytes are the same in memory and in snapshots, so
 //! writing and restoring a block is a copy.
 
 use serde::{Deserialize, Serialize};

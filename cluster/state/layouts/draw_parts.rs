@@ -1,4 +1,4 @@
-//! Snapshot parts for draws. A state of a protocol before 9 has none.
+//! Snapshot parts for draws.
 
 use serde::{Deserialize, Serialize};
 

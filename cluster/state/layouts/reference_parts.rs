@@ -1,4 +1,4 @@
-//! Snapshot parts for what protocol 11 adds to limit tables: their references to the tenants' records.
+//! Snapshot parts for the references of limit tables to the tenants' records.
 //!
 //! The newest table refers to the current records, which the snapshot has anyway. Each older table is written
 //! as its differences from the next one.

@@ -1,4 +1,4 @@
-//! Snapshot parts for rate shares. A state of a protocol before 5 has none.
+//! Snapshot parts for rate shares.
 
 use serde::{Deserialize, Serialize};
 

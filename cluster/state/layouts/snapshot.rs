@@ -97,49 +97,49 @@ pub enum PartV1 {
     Changes(Vec<(TenantLimitKey, Option<LimitV1>)>),
     /// The log index of the last tenant change, and at most `PART_MAX` tenant records.
     TenantRecords(u64, #[serde(with = "super::tenant_records_v1")] Vec<TenantRecord>),
-    /// From protocol 4: the change rule or a removed quota, from the table of this number on.
+    /// The change rule or a removed quota, from the table of this number on.
     TablePart(Revision, TablePartV1),
     /// Routes and owners of at most `PART_MAX` preceding idempotency records.
     IdempotencyOrigins(Vec<(IdempotencyKey, Origin)>),
     /// The rotated key of session cookies.
     CookieKey(SecretKey),
-    /// From protocol 4: at most `PART_MAX` operators.
+    /// At most `PART_MAX` operators.
     Operators(Vec<Operator>),
-    /// From protocol 4: like `TenantRecords`, if one of them has amounts or a billing anchor.
+    /// Like `TenantRecords`, if one of them has amounts or a billing anchor.
     TenantRecordsV2(u64, Vec<TenantRecord>),
-    /// From protocol 4, once a quota has accounts.
+    /// Once a quota has accounts.
     Accounts(AccountsPartV1),
-    /// From protocol 4: a part of an OpenAPI contract.
+    /// A part of an OpenAPI contract.
     ContractChunk(Arc<ContractChunk>),
     /// The hash of the preceding contract, and the revisions that refer to it.
     ContractRevisions(String, BTreeSet<Revision>),
-    /// From protocol 5: rate shares of the preceding buckets.
+    /// Rate shares of the preceding buckets.
     RateShares(SharePartV1),
-    /// From protocol 6: the suspensions and scheduled changes of at most `PART_MAX` tenants.
+    /// The suspensions and scheduled changes of at most `PART_MAX` tenants.
     TenantStatuses(Vec<(TenantId, TenantStatus)>),
-    /// From protocol 7: TLS certificates and ACME orders.
+    /// TLS certificates and ACME orders.
     Certificates(CertificatesPartV1),
-    /// From protocol 7: the limits and models of a few API keys.
+    /// The limits and models of a few API keys.
     KeySettings(Vec<(KeyName, KeySettings)>),
-    /// From protocol 8: endpoint sets.
+    /// Endpoint sets.
     EndpointSets(EndpointSetsPartV1),
-    /// From protocol 9: permits to draw, and constraints and losses of the preceding buckets.
+    /// Permits to draw, and constraints and losses of the preceding buckets.
     Draws(DrawPartV1),
-    /// From protocol 10: the scopes that a few of the preceding operators may give to API keys.
+    /// The scopes that a few of the preceding operators may give to API keys.
     OperatorScopes(Vec<(OperatorName, Vec<String>)>),
-    /// From protocol 11: at most `PART_MAX` paused API keys.
+    /// At most `PART_MAX` paused API keys.
     PausedKeys(Vec<KeyName>),
-    /// From protocol 11: the hashes of at most `PART_MAX` revoked secrets.
+    /// The hashes of at most `PART_MAX` revoked secrets.
     RevokedSecrets(Vec<(KeyHash, RevokedSecret)>),
-    /// From protocol 11: the position of an unfinished pass over the scheduled changes.
+    /// The position of an unfinished pass over the scheduled changes.
     PeriodEndPass(PeriodEndPass),
-    /// From protocol 11: how the limit table of this number refers to the tenants' records.
+    /// How the limit table of this number refers to the tenants' records.
     References(Revision, ReferencePartV1),
-    /// From protocol 11: old names of quotas that some tenant records still have, with the new ones.
+    /// Old names of quotas that some tenant records still have, with the new ones.
     PendingRenames(Vec<(QuotaName, QuotaName)>),
-    /// From protocol 11: like `SameAsPrevious`, but the preceding table keeps its own default limits.
+    /// Like `SameAsPrevious`, but the preceding table keeps its own default limits.
     ListedAsPrevious,
-    /// From protocol 11: the log index of the last purge of the response cache.
+    /// The log index of the last purge of the response cache.
     LastCachePurge(u64),
 }
 

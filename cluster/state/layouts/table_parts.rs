@@ -1,8 +1,6 @@
-//! Snapshot parts for what protocols 4 to 11 add to limit tables: their change rule, removed quotas and
-//! expired permits.
+//! Snapshot parts for the change rule, the removed quotas and the expired permits of limit tables.
 //!
-//! A state of an older protocol has none of these parts. Removed quotas are written as differences from the
-//! previous table.
+//! Removed quotas are written as differences from the previous table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +30,7 @@ pub enum TablePartV1 {
     Draws,
     /// The permits to draw that expired at this table.
     ExpiredPermits(Vec<DrawVersion>),
-    /// From protocol 11: the name by which a removed quota finds own limits in the tenants' records.
+    /// The name by which a removed quota finds own limits in the tenants' records.
     RemovedName(LimitId, QuotaName),
 }
 

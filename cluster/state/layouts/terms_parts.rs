@@ -1,4 +1,4 @@
-//! From protocol 11: the snapshot parts by which the accounts look up current and earlier terms.
+//! The snapshot parts by which the accounts look up current and earlier terms.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -56,7 +56,7 @@ pub struct Bucket {
     /// Boxed, because few buckets have one.
     pub(crate) constraint: Option<Box<Constraint>>,
     /// When the refill has replaced the tokens that faults have cost it, or 0. No decision depends on it,
-    /// but it is a part of the snapshots and the digest of protocol 9.
+    /// but it is a part of the snapshots and the digest.
     pub(crate) lost_until: ClusterTime,
 }
 

@@ -135,7 +135,7 @@ impl DrawPermits {
         self.forgotten_at.0.saturating_sub(now.0).div_ceil(ns(EXPIRY_FORGOTTEN_AFTER))
     }
 
-    /// Adds nothing if no session has reported, as before protocol 9.
+    /// Adds nothing if no session has reported.
     pub(super) fn digest(&self, into: &mut Digester) {
         for (session, Permit { synced, exp }) in &self.held {
             into.number(session.0).number(synced.constraint).number(synced.table.0).number(exp.0);

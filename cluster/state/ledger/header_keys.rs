@@ -13,7 +13,7 @@
 //! have only slots, and are not affected by any rule here.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use super::Ledger;
 use super::bucket::{Bucket, Lease, Tally, signed};

@@ -7,7 +7,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use config::amount::Unit;
 use config::ids::PlanName;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
 
@@ -49,14 +48,8 @@ pub enum KeyScheme {
 impl KeyScheme {
     pub const NEWEST: Self = Self::HeaderValues;
 
-    pub fn of(protocol: u16) -> Self {
-        if protocol.supports(Feature::HeaderValueBuckets) {
-            Self::HeaderValues
-        } else if protocol.supports(Feature::ClientOrigins) {
-            Self::ClientOrigins
-        } else {
-            Self::Plain
-        }
+    pub fn of(_protocol: u16) -> Self {
+        Self::NEWEST
     }
 
     pub fn has_origins(self) -> bool {
@@ -234,7 +227,7 @@ pub fn key_in(
     secret: &[u8; 16],
     quota: &Quota,
     values: &KeyValues<'_>,
-    scheme: KeyScheme,
+    _scheme: KeyScheme,
 ) -> Key {
     let key = unshared_key_in(limit, secret, quota, values);
     let needs_flood_protection = quota.is_pre_auth()
@@ -245,7 +238,7 @@ pub fn key_in(
     }
 
     let has_string = quota.key.iter().any(|part| matches!(part, KeyPart::Header(_) | KeyPart::Value(_)));
-    if has_string && scheme >= KeyScheme::HeaderValues && quota.kind() == QuotaKind::Rate {
+    if has_string && quota.kind() == QuotaKind::Rate {
         return value_key(key);
     }
     Key { value: key.value % Key::SHARED_SLOTS, ..key }
@@ -433,22 +426,21 @@ mod tests {
     }
 
     #[test]
-    fn a_header_value_leaves_its_slot_with_protocol_9() {
+    fn a_header_value_has_its_own_key_within_its_slot() {
         let header = KeyPart::Header("x-customer".into());
         let values = KeyValues { others: &[Some(Cow::Borrowed("c"))], ..KeyValues::default() };
         let keys = |parts: &[KeyPart]| {
             let quota = quota("a", parts, 1, 1);
-            [8, 9].map(|protocol| key_in(limit_id(&quota), &SECRET, &quota, &values, KeyScheme::of(protocol)))
+            [unshared_key_in(limit_id(&quota), &SECRET, &quota, &values), key(&SECRET, &quota, &values)]
         };
 
         for parts in [vec![header.clone()], vec![KeyPart::Address, header.clone()]] {
-            let [slot, own] = keys(&parts);
+            let [hashed, own] = keys(&parts);
+            let slot = Key { value: hashed.value % Key::SHARED_SLOTS, ..hashed };
             assert_eq!(crate::layouts::header_key::slot_of(own), Some(slot));
         }
-        for parts in [vec![KeyPart::Address], vec![KeyPart::Tenant, header]] {
-            let [before, after] = keys(&parts);
-            assert_eq!(before, after);
-        }
+        let [hashed, authenticated] = keys(&[KeyPart::Tenant, header]);
+        assert_eq!(authenticated, hashed);
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub struct EffectiveLimits {
     /// The listed limits: those of plans and API keys. Without `references`, each tenant has a copy of its
     /// limit here instead of its plan.
     pub(crate) tenants: Paged<TenantLimitKey, Limit>,
-    /// `None` before `Feature::PlanReferences`.
+    /// `None` in a table from before protocol 11.
     pub(crate) references: Option<References>,
 }
 

@@ -17,7 +17,6 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::Ledger;
-use super::allowance::allowance;
 use super::bucket::{Bucket, Tally, signed};
 use super::draws::refill_within;
 use super::rules::{Rule, holds};
@@ -40,11 +39,21 @@ pub fn share_limit(limit: &Limit, parts: u8) -> Option<Limit> {
     Some(Limit { burst: share.burst.min(one_second), ..share })
 }
 
-/// A share as the ledger counts it before protocol 9.
+/// Whether nodes can have shares of a limit: each part holds a token, and the bucket fills within a minute.
+/// Gateways would otherwise have to remember their spends for longer.
+pub fn is_divisible(limit: &Limit) -> bool {
+    const FILL_NS_MAX: u128 = 60_000_000_000;
+    /// Dividing a rate multiplies its tokens and its period by at most this.
+    const FACTOR_MAX: u64 = 128;
+
+    let fill_ns = u128::from(limit.burst) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
+    let may_overflow = limit.tokens.max(limit.per_ns).checked_mul(FACTOR_MAX).is_none();
+    limit.burst >= u64::from(PARTS) && fill_ns <= FILL_NS_MAX && !may_overflow
+}
+
+/// A share whose burst is not capped. A ledger without draws counts shares in this way.
 fn proportional_share(limit: &Limit, parts: u8) -> Option<Limit> {
-    // Only a limit that qualifies for an allowance has shares. This also rules out an overflow below.
-    allowance(limit)?;
-    if !(1..=SHARED_PARTS_MAX).contains(&parts) {
+    if !is_divisible(limit) || !(1..=SHARED_PARTS_MAX).contains(&parts) {
         return None;
     }
 
@@ -143,7 +152,7 @@ impl ShareGroups {
         bucket
     }
 
-    /// Adds nothing if there are none, as before protocol 5.
+    /// Adds nothing if there are none.
     pub(super) fn digest(&self, into: &mut Digester) {
         for (group, exp) in &self.0 {
             into.number(group.session.0).number(group.since.0).number(exp.0);

@@ -1,5 +1,4 @@
-//! How a rate limit finds a tenant's limit from `Feature::PlanReferences` on
-//! (docs/internals/limit-changes.md).
+//! How a rate limit finds a tenant's limit (docs/internals/limit-changes.md).
 //!
 //! With a million tenants on the plan `free`, a limit table lists one limit for `free`, and finds each
 //! tenant's plan and own limit in the tenant's record. Editing the plan is then a single write.

@@ -110,7 +110,7 @@ impl RemovedQuotas {
             return updated;
         }
 
-        // From protocol 11, the limits of API keys stay listed, and need no copy.
+        // With references, the limits of API keys stay listed, and need no copy.
         for (id, tenant) in new.tenants.differences(&old.tenants) {
             if let Some(tenant_limits) = newly_removed.get_mut(&id)
                 && let Some(limit) = old.tenant_limit(&(id, tenant))
@@ -128,7 +128,7 @@ impl RemovedQuotas {
 
     /// A copy without the quotas that have refilled by `now` or exceed a bound. `None` if all of them stay.
     ///
-    /// - `has_references`: the rules of `Feature::PlanReferences` apply.
+    /// - `has_references`: the limits refer to the tenants' records.
     /// - `buckets`: in the whole ledger.
     /// - `has_buckets`: whether the ledger has any bucket of a quota.
     pub(super) fn pruned(

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use config::ids::QuotaName;
 use config::quota::Limit;
 
-use super::allowance::without_allowances;
 use super::bucket::{Bucket, Tally};
 use super::draws::{DrawVersion, draw_size};
 use super::limit_change::{self, ChangeRule};
@@ -28,6 +27,7 @@ use super::references::TenantSettings;
 use super::removed_quotas::RemovedQuotas;
 use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
+use crate::migration::allowances::without_allowances;
 
 /// The limits that apply from some cluster time on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +189,7 @@ impl Tables {
     }
 
     /// Adds a table with the same limits, and with another rule or fewer removed quotas.
-    pub(super) fn amend(&mut self, from: ClusterTime, rule: ChangeRule, removed: RemovedQuotas) {
+    pub(crate) fn amend(&mut self, from: ClusterTime, rule: ChangeRule, removed: RemovedQuotas) {
         let newest = self.newest();
         let table =
             Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.limits), newest.nodes);

@@ -1,20 +1,19 @@
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
 use config::quota::Tenant;
-use proptest::prelude::*;
 
-use crate::State;
 use crate::accounts::{AccountsChange, CalendarChange};
 use crate::command::Stamped;
 use crate::key::{KeyValues, key};
-use crate::tenants::{TenantRecord, TenantUpdate, TenantsChange};
+use crate::tenants::{TenantRecord, TenantsChange};
 use crate::tests::fixture::{Cluster, SECRET, limit, stamped, through_snapshot};
+use crate::{PROTOCOL_MAX, State};
 
 /// More than two entries rewrite.
-const TENANTS: usize = 300;
+pub(crate) const TENANTS: usize = 300;
 
 /// The rate limits that were first called `a` and `b`, and the calendar quota `c`, under these names.
-fn document(names: [&str; 3]) -> GatewayConfiguration {
+pub(crate) fn document(names: [&str; 3]) -> GatewayConfiguration {
     let mut text = String::from("upstreams: {}\nroutes: []\nquotas:\n");
     let quotas = [("a", "limit: 1/s"), ("b", "limit: 2/s"), ("c", "limit: 3, period: month")];
     for (name, (first_name, settings)) in names.into_iter().zip(quotas) {
@@ -25,7 +24,7 @@ fn document(names: [&str; 3]) -> GatewayConfiguration {
     config::gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}")).value
 }
 
-fn tenant(number: usize) -> TenantId {
+pub(crate) fn tenant(number: usize) -> TenantId {
     TenantId::parse(&format!("t{number}")).expect("a valid name")
 }
 
@@ -33,7 +32,7 @@ fn name(text: &str) -> QuotaName {
     QuotaName::parse(text).expect("a valid name")
 }
 
-fn with_own_limits(protocol: u16) -> Cluster {
+pub(crate) fn with_own_limits(protocol: u16) -> Cluster {
     let mut cluster = Cluster::with_protocol(protocol);
     cluster.document(0, &document(["a", "b", "c"])).expect("a valid configuration");
     change_calendar(&mut cluster, CalendarChange::Advance(30_000_000));
@@ -56,13 +55,13 @@ fn with_own_limits(protocol: u16) -> Cluster {
     cluster
 }
 
-fn change_calendar(cluster: &mut Cluster, change: CalendarChange) {
+pub(crate) fn change_calendar(cluster: &mut Cluster, change: CalendarChange) {
     let accounts = AccountsChange { calendar: Some(change), commands: Vec::new() };
     cluster.apply(Stamped { accounts: Some(accounts), ..stamped(0) });
 }
 
 /// Each tenant's settings as operators see them, and its limits in the ledger and the accounts.
-fn seen(state: &State) -> Vec<(TenantRecord, Vec<u64>)> {
+pub(crate) fn seen(state: &State) -> Vec<(TenantRecord, Vec<u64>)> {
     let document = state.configuration().expect("it is configured");
     let of_tenant = |id: TenantId| {
         let limit = |quota| {
@@ -79,7 +78,7 @@ fn seen(state: &State) -> Vec<(TenantRecord, Vec<u64>)> {
 
 #[test]
 fn a_rename_rewrites_one_part_per_entry_and_every_limit_applies_meanwhile() {
-    let mut cluster = with_own_limits(11);
+    let mut cluster = with_own_limits(PROTOCOL_MAX);
     let rewritten =
         |cluster: &Cluster| cluster.state.tenants().record_references().by_quota.count(&name("x"));
 
@@ -96,7 +95,7 @@ fn a_rename_rewrites_one_part_per_entry_and_every_limit_applies_meanwhile() {
 
 #[test]
 fn a_rollback_during_the_backlog_also_rewrites_only_one_part() {
-    let mut cluster = with_own_limits(11);
+    let mut cluster = with_own_limits(PROTOCOL_MAX);
     cluster.document(0, &document(["x", "b", "c"])).expect("a valid configuration");
     change_calendar(&mut cluster, CalendarChange::CatchUp);
 
@@ -106,66 +105,9 @@ fn a_rollback_during_the_backlog_also_rewrites_only_one_part() {
     assert!(seen(&cluster.state).iter().all(|(_, limits)| *limits == [10, 20, 30]));
 }
 
-#[derive(Clone, Debug)]
-enum Step {
-    Rename([&'static str; 3]),
-    /// Changes or removes a tenant's limit in the first rate limit.
-    Update(usize, Option<u64>),
-    CatchUp,
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    let names = vec![["a", "b", "c"], ["x", "b", "c"], ["y", "b", "z"], ["x", "y", "c"], ["y", "x", "z"]];
-    prop_oneof![
-        proptest::sample::select(names).prop_map(Step::Rename),
-        (0..TENANTS, proptest::option::of(40..43_u64))
-            .prop_map(|(tenant, burst)| Step::Update(tenant, burst)),
-        Just(Step::CatchUp),
-    ]
-}
-
-fn take(cluster: &mut Cluster, step: &Step) {
-    match *step {
-        Step::Rename(names) => drop(cluster.document(0, &document(names)).expect("a valid configuration")),
-        Step::Update(number, burst) => {
-            let quotas = &cluster.state.configuration().expect("it is configured").quotas;
-            let quota = quotas.iter().find(|quota| quota.original_name().as_str() == "a").expect("it exists");
-            let limits = burst.map(|burst| (quota.name.clone(), limit(burst, burst)));
-            let update = TenantUpdate {
-                set: TenantRecord::new(tenant(number), None, limits.into_iter().collect()),
-                removes_plan: false,
-                removes_billing_anchor: false,
-                removed_limits: vec![quota.name.clone()],
-                expected: None,
-            };
-            cluster.tenants(0, TenantsChange::Merge(vec![update])).expect("a valid update");
-        }
-        Step::CatchUp if cluster.state.has_rename_backlog() => {
-            change_calendar(cluster, CalendarChange::CatchUp)
-        }
-        Step::CatchUp => {}
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
-
-    #[test]
-    fn renames_in_parts_give_the_same_settings_as_renames_at_once(steps in proptest::collection::vec(step(), 1..8)) {
-        let mut at_once = with_own_limits(10);
-        let mut in_parts = with_own_limits(11);
-
-        for step in &steps {
-            take(&mut at_once, step);
-            take(&mut in_parts, step);
-            prop_assert!(seen(&in_parts.state) == seen(&at_once.state), "after {:?}", step);
-        }
-    }
-}
-
 #[test]
 fn own_limits_are_found_by_the_new_name_before_their_records_are_rewritten() {
-    let mut cluster = with_own_limits(crate::PROTOCOL_MAX);
+    let mut cluster = with_own_limits(PROTOCOL_MAX);
 
     cluster.document(0, &document(["x", "b", "c"])).expect("a valid configuration");
 

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
 use super::{EntryContext, Parts, Record};
 use crate::digest::Digester;
+use crate::migration::audit::push_evicting_oldest;
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
 
 /// One request to the admin API.
@@ -32,15 +32,12 @@ impl AuditEntry {
 }
 
 /// Maximum number of entries.
-const ENTRIES_MAX: usize = 1_000;
+pub(crate) const ENTRIES_MAX: usize = 1_000;
 /// Maximum number of rejected entries, so that forbidden requests cannot evict the record of real changes.
-const REJECTED_MAX: usize = 100;
+pub(crate) const REJECTED_MAX: usize = 100;
 
 /// Adds an entry, and evicts another if the trail is full. The same entry may arrive twice.
-fn push(trail: &mut VecDeque<AuditEntry>, entry: &AuditEntry, protocol: u16) {
-    if !protocol.supports(Feature::FairAuditTrail) {
-        return push_evicting_oldest(trail, entry);
-    }
+fn push(trail: &mut VecDeque<AuditEntry>, entry: &AuditEntry) {
     let is_same_request =
         |known: &&mut AuditEntry| known.at == entry.at && known.by == entry.by && known.what == entry.what;
     match trail.iter_mut().rev().find(is_same_request) {
@@ -68,20 +65,6 @@ fn evict_from_largest_share(trail: &mut VecDeque<AuditEntry>, max: usize, counts
     }
 }
 
-fn push_evicting_oldest(trail: &mut VecDeque<AuditEntry>, entry: &AuditEntry) {
-    if trail.iter().rev().take(10).any(|known| known == entry) {
-        return;
-    }
-    trail.push_back(entry.clone());
-    let is_refused = |entry: &AuditEntry| entry.refused.is_some();
-    if trail.iter().filter(|entry| is_refused(entry)).count() > REJECTED_MAX {
-        trail.iter().position(is_refused).map(|oldest| trail.remove(oldest));
-    }
-    while trail.len() > ENTRIES_MAX {
-        trail.pop_front();
-    }
-}
-
 /// The most recent entries, oldest first.
 pub type AuditTrail = VecDeque<AuditEntry>;
 
@@ -89,8 +72,12 @@ impl Record for AuditTrail {
     type Change = AuditEntry;
     type Outcome = ();
 
-    fn apply(&mut self, change: &AuditEntry, permitted: EntryContext) {
-        push(self, change, permitted.protocol);
+    fn apply(&mut self, change: &AuditEntry, entry: EntryContext) {
+        if entry.old_rules().before_fair_audit_trail() {
+            push_evicting_oldest(self, change);
+        } else {
+            push(self, change);
+        }
     }
 
     fn digest(&self, into: &mut Digester) {
@@ -117,24 +104,6 @@ impl Record for AuditTrail {
 mod tests {
     use super::*;
 
-    #[test]
-    fn rejected_requests_do_not_evict_permitted_ones() {
-        let entry = |at, refused: bool| AuditEntry {
-            at: UnixMs(at),
-            by: "a".to_owned(),
-            what: "POST /v1/document".to_owned(),
-            refused: refused.then(|| "no".to_owned()),
-        };
-        let mut trail = VecDeque::new();
-        push(&mut trail, &entry(0, false), 3);
-        (1..5_000).for_each(|at| push(&mut trail, &entry(at, true), 3));
-        assert_eq!((trail.len(), trail.front()), (101, Some(&entry(0, false))));
-        push(&mut trail, &entry(4_999, true), 3);
-        assert_eq!(trail.len(), 101);
-        (5_000..7_000).for_each(|at| push(&mut trail, &entry(at, false), 3));
-        assert_eq!((trail.len(), trail.back()), (1_000, Some(&entry(6_999, false))));
-    }
-
     fn permitted(at: u64, by: &str) -> AuditEntry {
         AuditEntry { at: UnixMs(at), by: by.to_owned(), what: "POST /v1/keys".to_owned(), refused: None }
     }
@@ -146,13 +115,13 @@ mod tests {
     #[test]
     fn an_operator_cannot_evict_the_entries_of_another() {
         let mut trail = VecDeque::new();
-        push(&mut trail, &permitted(0, "anna"), 4);
-        push(&mut trail, &rejected(1, "anna"), 4);
+        push(&mut trail, &permitted(0, "anna"));
+        push(&mut trail, &rejected(1, "anna"));
         for at in 2..1_200 {
             // Each subject of a group counts for the group.
-            push(&mut trail, &permitted(at, &format!("group: {at}")), 4);
+            push(&mut trail, &permitted(at, &format!("group: {at}")));
         }
-        (1_200..1_400).for_each(|at| push(&mut trail, &rejected(at, "paul"), 4));
+        (1_200..1_400).for_each(|at| push(&mut trail, &rejected(at, "paul")));
         assert_eq!(trail.len(), ENTRIES_MAX);
         assert_eq!((&trail[0], &trail[1]), (&permitted(0, "anna"), &rejected(1, "anna")));
     }
@@ -160,12 +129,12 @@ mod tests {
     #[test]
     fn invalid_requests_do_not_evict_the_changes_of_the_same_operator() {
         let mut trail = VecDeque::new();
-        push(&mut trail, &permitted(0, "paul"), 4);
+        push(&mut trail, &permitted(0, "paul"));
         for at in 1..1_200 {
-            push(&mut trail, &permitted(at, "paul"), 4);
-            push(&mut trail, &rejected(at, "paul"), 4);
+            push(&mut trail, &permitted(at, "paul"));
+            push(&mut trail, &rejected(at, "paul"));
             // A late duplicate does not undo the rejection.
-            push(&mut trail, &permitted(at, "paul"), 4);
+            push(&mut trail, &permitted(at, "paul"));
         }
         assert_eq!((trail.len(), trail.front()), (REJECTED_MAX + 1, Some(&permitted(0, "paul"))));
     }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use world::capacity::{Holdings, Owner, Usage, Visitor, VisitorTotals, is_within_share};
 
 use super::{EntryContext, Parts, Record};
+use crate::PROTOCOL_MIN;
 use crate::blob::Blob;
 use crate::codec;
 use crate::digest::Digester;
@@ -130,39 +131,22 @@ impl Fingerprint {
 }
 
 impl IdempotencyChange {
-    /// The protocol that introduced this change.
+    /// The protocol that a node must support in order to apply this change.
     pub fn protocol(&self) -> u16 {
         match self {
-            Self::Begin { .. } | Self::Complete { .. } | Self::Release { .. } => {
-                Feature::IdempotencyKeys.since()
-            }
-            Self::BeginOwned { origin: Origin { owner: Owner::Visitor(_), .. }, .. }
-            | Self::Purge(Selection { owner: Some(Owner::Visitor(_)), .. }) => Feature::VisitorShares.since(),
-            Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => {
-                Feature::TenantBounds.since()
-            }
             Self::BeginWithCredentials { .. } => Feature::IdempotencyCredentials.since(),
+            Self::Begin { .. }
+            | Self::Complete { .. }
+            | Self::Release { .. }
+            | Self::BeginOwned { .. }
+            | Self::Purge(_)
+            | Self::BeginLegacy { .. } => PROTOCOL_MIN,
         }
     }
 
-    /// The form of this change for a cluster that uses `protocol`, if that protocol can express it.
-    pub fn for_protocol(mut self, protocol: u16) -> Option<Self> {
-        if let Self::BeginOwned { origin, .. } = &mut self
-            && !protocol.supports(Feature::VisitorShares)
-        {
-            origin.owner = origin.owner.without_address();
-        }
-
-        let change = match self {
-            Self::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. }
-            | Self::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
-                if !protocol.supports(Feature::TenantBounds) =>
-            {
-                Self::Begin { key, payload, attempt, within_ns, keep_ns }
-            }
-            change => change,
-        };
-        (change.protocol() <= protocol).then_some(change)
+    /// This change, if a cluster that uses `protocol` can apply it.
+    pub fn for_protocol(self, protocol: u16) -> Option<Self> {
+        (self.protocol() <= protocol).then_some(self)
     }
 }
 
@@ -297,8 +281,8 @@ pub struct IdempotencyRecords {
     bytes: usize,
     /// Bytes by owner.
     holdings: Holdings<Owner>,
-    /// Bytes by group of visitors. Records of an [`Owner::Route`] are in no group, because nodes of protocol
-    /// 9 must reach the same decisions about them.
+    /// Bytes by group of visitors. Records of an [`Owner::Route`] are in no group, because they name no
+    /// address.
     visitors: VisitorTotals,
     /// Wrapping sum of the digests.
     digest: u64,
@@ -307,7 +291,7 @@ pub struct IdempotencyRecords {
 impl IdempotencyRecords {
     /// Maximum size of all records together. One owner can use half of it.
     pub const BYTES_MAX: usize = 128 << 20;
-    /// The maximum before the protocol has shares.
+    /// The maximum for [`IdempotencyChange::Begin`], which counts against no share.
     const UNSHARED_BYTES_MAX: usize = 64 << 20;
     /// Maximum size of a stored response body.
     pub const BODY_BYTES_MAX: usize = 64 << 10;
@@ -497,15 +481,11 @@ impl IdempotencyRecords {
         keys.len() as u64
     }
 
-    /// Bytes in use, in a cluster that uses `protocol`.
-    pub fn usage(&self, protocol: u16) -> Usage {
-        let limit = if !protocol.supports(Feature::TenantBounds) {
-            Self::UNSHARED_BYTES_MAX
-        } else {
-            Self::BYTES_MAX
-        };
+    /// Bytes in use.
+    pub fn usage(&self) -> Usage {
         // This runs for every published view, and the store can hold a million addresses.
-        self.visitors.include_routes_in(Usage::new(self.bytes as u64, limit as u64, self.holdings.largest()))
+        let usage = Usage::new(self.bytes as u64, Self::BYTES_MAX as u64, self.holdings.largest());
+        self.visitors.include_routes_in(usage)
     }
 
     /// Restores a record's origin from a snapshot. An origin without a record is ignored; the digest then
@@ -588,18 +568,18 @@ impl crate::State {
     /// Whether `change` only looks up a record of an older protocol and finds none, so that it need not be
     /// proposed. Every such record precedes the switch from that protocol in the log.
     pub fn has_no_legacy_record(&self, change: &IdempotencyChange) -> bool {
-        let (key, successor) = match change {
-            IdempotencyChange::BeginLegacy { key, .. } => (key, Feature::TenantBounds),
-            IdempotencyChange::BeginOwned { key, .. } => (key, Feature::IdempotencyCredentials),
+        let has_credentials = self.protocol().supports(Feature::IdempotencyCredentials);
+        let key = match change {
+            IdempotencyChange::BeginLegacy { key, .. } => key,
+            IdempotencyChange::BeginOwned { key, .. } if has_credentials => key,
             _ => return false,
         };
-        self.protocol().supports(successor)
-            && self.records.idempotency.records.get(key).is_none_or(|known| known.is_void)
+        self.records.idempotency.records.get(key).is_none_or(|known| known.is_void)
     }
 
     /// How full the idempotency store is.
     pub fn idempotency_usage(&self) -> Usage {
-        self.records.idempotency.usage(self.protocol())
+        self.records.idempotency.usage()
     }
 }
 

@@ -14,10 +14,9 @@ pub mod operators;
 mod revocations;
 mod revoked_secrets;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use config::ids::{KeyName, TenantId};
-use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
@@ -36,7 +35,6 @@ pub use self::revoked_secrets::RevokedSecret;
 use self::revoked_secrets::RevokedSecrets;
 use super::{EntryContext, Parts, Record};
 use crate::digest::Digester;
-use crate::paged::{PageKey, mixed};
 use crate::secret::SecretKey;
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
 
@@ -77,7 +75,7 @@ pub enum KeyringChange {
     Restore(RevocationTarget),
     /// Replaces the key that encrypts login session cookies.
     RotateCookieKey(SecretKey),
-    /// Build it with [`OperatorChange::for_protocol`].
+    /// Adds or removes an operator.
     Operator(OperatorChange),
     /// Creates an API key that is never valid without its limits and models.
     CreateWith(Box<ApiKey>, KeySettings),
@@ -122,25 +120,6 @@ impl KeyringChange {
             | Self::Operator(_) => None,
         }
     }
-
-    /// The protocol that introduced this change.
-    pub fn protocol(&self) -> u16 {
-        match self {
-            Self::Create(_)
-            | Self::Rotate { .. }
-            | Self::Delete(_)
-            | Self::Used(_)
-            | Self::Revoke { .. }
-            | Self::Restore(_) => FIRST_PROTOCOL,
-            Self::RotateCookieKey(_) => Feature::CookieKeyRotation.since(),
-            Self::Operator(_) => Feature::OperatorRecords.since(),
-            Self::CreateWith(..) | Self::Update(..) => Feature::ApiKeySettings.since(),
-            Self::AddProvisioner(..) => Feature::Provisioners.since(),
-            Self::Import(_) => Feature::KeyImports.since(),
-            Self::Edit(..) | Self::RevokeSecret(_) => Feature::KeyLifecycle.since(),
-            Self::RevokeKeys { .. } => Feature::MillionTenants.since(),
-        }
-    }
 }
 
 /// Why a change was rejected.
@@ -168,16 +147,14 @@ pub enum KeyringError {
     #[error("There is no API key called {0}. List the keys with `quorumgate key list`.")]
     Unknown(KeyName),
     #[error(
-        "The limit of {limit} API keys is reached. Delete unused ones with `quorumgate key delete`.{hint}",
-        limit = .capacity.0,
-        hint = .capacity.upgrade_hint()
+        "The limit of {limit} API keys is reached. Delete unused ones with `quorumgate key delete`.",
+        limit = .capacity.0
     )]
     KeysFull { capacity: KeyCapacity },
     #[error(
         "Tenant {tenant} has used up its share of the cluster's API keys, which is {held} of {limit}. Delete \
-         unused ones with `quorumgate key delete`.{hint}",
-        limit = .capacity.0,
-        hint = .capacity.upgrade_hint()
+         unused ones with `quorumgate key delete`.",
+        limit = .capacity.0
     )]
     KeyShareFull { tenant: TenantId, held: u64, capacity: KeyCapacity },
     #[error(
@@ -206,12 +183,12 @@ pub enum KeyringError {
 /// All replicated credentials. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyring {
-    api_keys: KeyTable,
+    pub(crate) api_keys: KeyTable,
     settings: SettingsTable,
     paused: PausedKeys,
     revoked_secrets: RevokedSecrets,
     revocations: Revocations,
-    operators: Operators,
+    pub(crate) operators: Operators,
     cookie_key: CookieKey,
     changed_at: u64,
 }
@@ -241,29 +218,23 @@ impl Keyring {
     }
 }
 
-/// Keeps the bytes of a snapshot with few keys the same as those that older releases write. No reader depends
-/// on the order.
-fn in_released_order(mut part: Vec<ApiKey>) -> Vec<ApiKey> {
-    part.sort_by_cached_key(|key| mixed(key.name.number()));
-    part
-}
-
 impl Record for Keyring {
     type Change = KeyringChange;
     /// The log index at which the change took effect.
     type Outcome = Result<u64, KeyringError>;
 
     fn apply(&mut self, change: &KeyringChange, entry: EntryContext) -> Result<u64, KeyringError> {
+        let old_rules = entry.old_rules();
         match change {
-            KeyringChange::Create(key) => match Self::late_legacy_operator(key, entry.protocol) {
+            KeyringChange::Create(key) => match old_rules.operator_record_of(key) {
                 Some(operator) => self.add_operator(&operator)?,
-                None => self.create_key(key, entry.protocol)?,
+                None => self.create_key(key, old_rules)?,
             },
             KeyringChange::Rotate { name, hash, replaced_until, now, again } => {
                 self.rotate_key(name, *hash, *replaced_until, *now, *again)?;
             }
             KeyringChange::Delete(name) => {
-                if entry.protocol.supports(Feature::KeyLifecycle) {
+                if !old_rules.before_key_lifecycle() {
                     self.remember_revoked_secrets(name, entry.index);
                 }
                 self.delete(name);
@@ -273,9 +244,9 @@ impl Record for Keyring {
                 return Ok(entry.index);
             }
             KeyringChange::Revoke { revoked, issued_until, kept_until, now } => {
-                self.revocations.add(revoked, (*issued_until, *kept_until), *now, entry.protocol)?;
+                self.revocations.add(revoked, (*issued_until, *kept_until), *now, old_rules)?;
                 if let RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant) } = revoked {
-                    self.revoke_tenant(tenant, *issued_until, entry.protocol);
+                    self.revoke_tenant(tenant, *issued_until, old_rules);
                 }
             }
             KeyringChange::RevokeKeys { tenant, cutoff, names } => {
@@ -285,11 +256,11 @@ impl Record for Keyring {
             KeyringChange::RotateCookieKey(key) => self.cookie_key = CookieKey(Some(*key)),
             KeyringChange::Operator(change) => self.change_operators(change)?,
             KeyringChange::CreateWith(key, settings) => {
-                self.create_key(key, entry.protocol)?;
+                self.create_key(key, old_rules)?;
                 self.set_settings(&key.name, settings.clone());
             }
             KeyringChange::Update(name, update) => self.update_key(name, update)?,
-            KeyringChange::Import(keys) => *self = self.with_imported(keys, entry.protocol)?,
+            KeyringChange::Import(keys) => *self = self.with_created(keys, old_rules)?,
             KeyringChange::Edit(name, edit, update) => self.edit_key(name, edit, update)?,
             KeyringChange::RevokeSecret(hash) => self.revoke_secret(hash, entry.index),
             KeyringChange::AddProvisioner(operator, scopes) => {
@@ -300,12 +271,6 @@ impl Record for Keyring {
 
         self.changed_at = entry.index;
         Ok(entry.index)
-    }
-
-    fn upgrade(&mut self, protocol: u16) {
-        if protocol.supports(Feature::OperatorRecords) {
-            self.migrate_operators();
-        }
     }
 
     fn digest(&self, into: &mut Digester) {
@@ -329,7 +294,7 @@ impl Record for Keyring {
         let settings = self.keys_with_settings().map(|(key, it)| (key.name.clone(), it.clone()));
         let parts = changed
             .into_iter()
-            .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, in_released_order(keys))))
+            .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, keys)))
             .chain(in_parts(revocations, PART_MAX).map(move |part| PartV1::Revocations(at, part)))
             .chain(in_parts(operators, PART_MAX).map(PartV1::Operators))
             .chain(in_parts(self.operators.scopes(), SETTINGS_PER_PART).map(PartV1::OperatorScopes))

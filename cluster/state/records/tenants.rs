@@ -17,7 +17,6 @@ use std::sync::Arc;
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName, TenantId};
 use config::period::BillingAnchor;
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +30,6 @@ use self::timetable::Timetable;
 pub use self::timetable::{PeriodEndPass, Slot};
 pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
-use crate::UPGRADE_ALL;
 use crate::accounts::CloseError;
 use crate::digest::Digester;
 use crate::ledger::key::tenant_hash;
@@ -76,7 +74,7 @@ impl TenantRecord {
         rates.chain(self.amounts.iter().map(|(quota, amount)| (quota, LimitValue::Amount(*amount))))
     }
 
-    /// Whether it has settings that only the encoding of protocol 4 can hold.
+    /// Whether it has settings that [`TenantsChange::Set`] cannot hold.
     pub fn needs_v2(&self) -> bool {
         !self.amounts.is_empty() || self.billing_anchor.is_some()
     }
@@ -136,16 +134,15 @@ pub enum TenantsChange {
     Set(#[serde(with = "crate::layouts::tenant_records_v1")] Vec<TenantRecord>),
     /// Removes records and scheduled changes, if they exist. Suspensions stay.
     Remove(Vec<TenantId>),
-    /// From protocol 4: like `Set`, for any records.
+    /// Like `Set`, for any records.
     SetV2(Vec<TenantRecord>),
-    /// From protocol 6, like those below: applies updates of distinct tenants, atomically.
+    /// Applies updates of distinct tenants, atomically.
     Merge(Vec<TenantUpdate>),
     Suspend(TenantId, Suspension),
     Resume(TenantId),
     /// Replaces the tenant's scheduled change.
     Schedule(Arc<ScheduledChange>),
     Unschedule(TenantId),
-    /// From protocol 9.
     ClosePeriod(Arc<PeriodClosure>),
 }
 
@@ -153,7 +150,7 @@ impl TenantsChange {
     /// Maximum number of tenants per change, which is one log entry.
     pub const TENANTS_MAX: usize = 250;
 
-    /// Adds or replaces records, in the oldest encoding that can hold them.
+    /// Adds or replaces records, in the shortest encoding that can hold them.
     pub fn set(records: Vec<TenantRecord>) -> Self {
         if records.iter().any(TenantRecord::needs_v2) { Self::SetV2(records) } else { Self::Set(records) }
     }
@@ -176,7 +173,7 @@ impl TenantsChange {
         }
     }
 
-    /// Whether it needs `Feature::Billing`.
+    /// Whether nodes before protocol 6 cannot read it.
     pub fn needs_billing(&self) -> bool {
         match self {
             Self::Set(_) | Self::Remove(_) => false,
@@ -201,9 +198,8 @@ pub enum TenantsError {
     TooManyAtOnce { found: usize },
     #[error(
         "The limit of {limit} tenant records is reached. Remove the records of tenants that use the default \
-         limits.{hint}",
-        limit = .capacity.0,
-        hint = .capacity.upgrade_hint()
+         limits.",
+        limit = .capacity.0
     )]
     Full { capacity: TenantCapacity },
     #[error("Tenant {0} has a limit whose rate or burst is out of range.")]
@@ -223,25 +219,21 @@ pub enum TenantsError {
     Close(#[from] CloseError),
 }
 
-/// The most tenant records that a cluster can hold under its protocol. As many tenants can have a status.
+/// The most tenant records that a cluster can hold. As many tenants can have a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TenantCapacity(pub usize);
 
 impl TenantCapacity {
-    /// Before [`Feature::MillionTenants`].
     pub const LEGACY: Self = Self(250_000);
     pub const MAX: Self = Self(1_000_000);
 
-    pub fn of(protocol: u16) -> Self {
-        if protocol.supports(Feature::MillionTenants) { Self::MAX } else { Self::LEGACY }
+    pub fn of(_protocol: u16) -> Self {
+        Self::MAX
     }
 
-    /// A sentence to append to an error. Empty if no upgrade raises the limit.
+    /// A sentence to append to an error. Empty, because no upgrade raises the limit.
     pub fn upgrade_hint(self) -> String {
-        if self.0 >= Self::MAX.0 {
-            return String::new();
-        }
-        format!(" To raise the cluster's limit to {} tenant records, {UPGRADE_ALL}.", Self::MAX.0)
+        String::new()
     }
 
     /// Checks that `new` further records fit into a cluster that has `used`.
@@ -314,7 +306,7 @@ impl Tenants {
         self.records.iter().map(|(_, record)| record)
     }
 
-    fn check_records(&self, records: &[TenantRecord], protocol: u16) -> Result<(), TenantsError> {
+    fn check_records(&self, records: &[TenantRecord], capacity: TenantCapacity) -> Result<(), TenantsError> {
         if records.len() > TenantsChange::TENANTS_MAX {
             return Err(TenantsError::TooManyAtOnce { found: records.len() });
         }
@@ -323,11 +315,11 @@ impl Tenants {
             return Err(TenantsError::BadLimit(bad.id.clone()));
         }
         let new = records.iter().filter(|record| self.records.get(&record.id).is_none()).count();
-        TenantCapacity::of(protocol).check(self.count, new)
+        capacity.check(self.count, new)
     }
 
-    fn put_all(&mut self, records: &[TenantRecord], protocol: u16) -> Result<(), TenantsError> {
-        self.check_records(records, protocol)?;
+    fn put_all(&mut self, records: &[TenantRecord], capacity: TenantCapacity) -> Result<(), TenantsError> {
+        self.check_records(records, capacity)?;
         for record in records {
             self.put(record.clone());
             self.edit_status(&record.id, |status| status.undo = None);
@@ -375,10 +367,9 @@ impl Record for Tenants {
     type Outcome = Result<(), TenantsError>;
 
     fn apply(&mut self, change: &TenantsChange, entry: EntryContext) -> Result<(), TenantsError> {
+        let capacity = entry.old_rules().tenant_capacity();
         match change {
-            TenantsChange::Set(records) | TenantsChange::SetV2(records) => {
-                self.put_all(records, entry.protocol)?
-            }
+            TenantsChange::Set(records) | TenantsChange::SetV2(records) => self.put_all(records, capacity)?,
             TenantsChange::Remove(ids) => {
                 for id in ids {
                     self.take(id);
@@ -394,14 +385,14 @@ impl Record for Tenants {
                 if suspension.reason.as_ref().is_some_and(|it| it.len() > Suspension::REASON_BYTES_MAX) {
                     return Err(TenantsError::ReasonTooLong);
                 }
-                self.check_room_for_status(id, entry.protocol)?;
+                self.check_room_for_status(id, capacity)?;
                 self.edit_status(id, |status| status.suspension = Some(suspension.clone()));
             }
             TenantsChange::Resume(id) => self.edit_status(id, |status| status.suspension = None),
             TenantsChange::Schedule(change) => {
                 let record = &change.update.set;
-                self.check_records(std::slice::from_ref(record), entry.protocol)?;
-                self.check_room_for_status(&record.id, entry.protocol)?;
+                self.check_records(std::slice::from_ref(record), capacity)?;
+                self.check_room_for_status(&record.id, capacity)?;
                 self.edit_status(&record.id, |status| status.scheduled = Some(Arc::clone(change)));
             }
             TenantsChange::Unschedule(id) => self.edit_status(id, |status| status.scheduled = None),
@@ -513,16 +504,13 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
     }
 
     #[test]
-    fn the_limit_on_records_follows_the_protocol() {
-        let upgraded = Feature::MillionTenants.since();
+    fn the_number_of_records_is_bounded() {
         let check =
-            |count, protocol| Tenants { count, ..Tenants::default() }.check_records(&[plain()], protocol);
+            |count| Tenants { count, ..Tenants::default() }.check_records(&[plain()], TenantCapacity::MAX);
 
-        assert_eq!([check(249_999, upgraded - 1), check(999_999, upgraded)], [Ok(()), Ok(())]);
-        let [old, new] = [check(250_000, upgraded - 1), check(1_000_000, upgraded)]
-            .map(|result| result.expect_err("it is full").to_string());
-        assert!(old.contains("limit of 250000") && old.contains("upgrade"), "{old}");
-        assert!(new.contains("limit of 1000000") && !new.contains("upgrade"), "{new}");
+        assert_eq!(check(999_999), Ok(()));
+        let error = check(1_000_000).expect_err("it is full").to_string();
+        assert!(error.contains("limit of 1000000"), "{error}");
     }
 
     #[test]
@@ -599,11 +587,8 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
 
     #[test]
     fn an_update_is_rejected_if_its_plan_was_removed_meanwhile() {
-        let resolved = TenantWrite::Update(update(plain())).resolve(
-            &Tenants::default(),
-            &GatewayConfiguration::default(),
-            4,
-        );
+        let change = TenantsChange::Merge(vec![update(plain())]);
+        let resolved = Tenants::default().resolve(&change, &GatewayConfiguration::default());
         assert!(matches!(resolved, Err(TenantsError::UnknownPlan(_))), "{resolved:?}");
     }
 }

@@ -1,6 +1,7 @@
 use world::MonoNs;
 
 use super::*;
+use crate::PROTOCOL_MAX;
 use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AdjustmentKind, Label, Registration, Report, ReportItem, UsageRow};
 use crate::clock::ClusterClock;
@@ -11,12 +12,11 @@ use crate::tests::fixture::stamped;
 
 const DAY: Minute = 24 * 60;
 /// 2027-02-01T00:00Z.
-const FEBRUARY: Minute = START + 17 * DAY - 8 * 60;
+pub(crate) const FEBRUARY: Minute = START + 17 * DAY - 8 * 60;
 const MONTHLY: &str = "q: {key: tenant, limit: 1, period: month}";
 const PLANS: &str = "plans: {free: {limits: {}}, pro: {limits: {}}, team: {limits: {}}}";
 /// Three parts.
-const TENANTS: usize = 2 * PART_MAX + 10;
-const IN_PARTS: u16 = Feature::ScheduledChangesInParts.since();
+pub(crate) const TENANTS: usize = 2 * PART_MAX + 10;
 
 fn id(number: usize) -> TenantId {
     TenantId::parse(&format!("t{number}")).expect("a valid ID")
@@ -36,10 +36,10 @@ fn update(id: &TenantId, settings: &str) -> TenantUpdate {
 }
 
 /// Tenants on the plan `pro`, all of which downgrade to `free` at the end of January.
-struct Downgrades(Ledger);
+pub(crate) struct Downgrades(pub Ledger);
 
 impl Downgrades {
-    fn new(protocol: u16) -> Self {
+    pub(crate) fn new(protocol: u16) -> Self {
         let mut cluster = Self(Ledger::with_protocol(protocol, 1, MONTHLY));
         cluster.0.configure(MONTHLY, PLANS);
         let registration = Registration { node: cluster.0.nodes[0], nonce: 1, replaces: None };
@@ -95,7 +95,7 @@ impl Downgrades {
         plans.flatten().map(ToString::to_string).collect()
     }
 
-    fn on_plan(&self, plan: &str) -> Vec<TenantId> {
+    pub(crate) fn on_plan(&self, plan: &str) -> Vec<TenantId> {
         let records = self.0.state.tenants().all();
         let on_plan = records.filter(|record| record.plan.as_ref().is_some_and(|name| name.as_str() == plan));
         on_plan.map(|record| record.id.clone()).collect()
@@ -129,23 +129,21 @@ impl Downgrades {
 }
 
 #[test]
-fn an_entry_applies_one_part_and_older_protocols_apply_all() {
-    for (protocol, first_part, further_entries) in [(IN_PARTS - 1, TENANTS, 0), (IN_PARTS, PART_MAX, 2)] {
-        let mut cluster = Downgrades::new(protocol);
-        cluster.0.advance(FEBRUARY - 1);
-        assert_eq!((cluster.on_plan("free").len(), cluster.catch_up()), (0, 0));
+fn an_entry_applies_one_part() {
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
+    cluster.0.advance(FEBRUARY - 1);
+    assert_eq!((cluster.on_plan("free").len(), cluster.catch_up()), (0, 0));
 
-        cluster.0.advance(FEBRUARY);
+    cluster.0.advance(FEBRUARY);
 
-        assert_eq!(cluster.on_plan("free").len(), first_part);
-        assert_eq!(cluster.catch_up(), further_entries);
-        assert_eq!(cluster.on_plan("free").len(), TENANTS);
-    }
+    assert_eq!(cluster.on_plan("free").len(), PART_MAX);
+    assert_eq!(cluster.catch_up(), 2);
+    assert_eq!(cluster.on_plan("free").len(), TENANTS);
 }
 
 #[test]
 fn bills_do_not_depend_on_what_precedes_the_part_of_a_tenant() {
-    let mut cluster = Downgrades::new(IN_PARTS);
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
     let january: Vec<_> = (0..TENANTS).map(|number| (id(number), cluster.row(&id(number)))).collect();
     cluster.0.advance(FEBRUARY);
     let [reporting, granted, late, ..] = &cluster.on_plan("pro")[..] else { panic!("there is a backlog") };
@@ -165,7 +163,7 @@ fn bills_do_not_depend_on_what_precedes_the_part_of_a_tenant() {
 
 #[test]
 fn an_operators_change_follows_the_due_change_of_its_tenant() {
-    let mut cluster = Downgrades::new(IN_PARTS);
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
     cluster.0.advance(FEBRUARY);
     let [upgraded, cancelled, rescheduled, ..] = &cluster.on_plan("pro")[..] else {
         panic!("there is a backlog")
@@ -182,7 +180,7 @@ fn an_operators_change_follows_the_due_change_of_its_tenant() {
 
 #[test]
 fn a_new_revision_does_not_postpone_a_due_change() {
-    let mut cluster = Downgrades::new(IN_PARTS);
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
     cluster.0.advance(FEBRUARY);
     let waiting = cluster.on_plan("pro").remove(0);
 
@@ -195,7 +193,7 @@ fn a_new_revision_does_not_postpone_a_due_change() {
 
 #[test]
 fn an_anchor_in_the_configuration_moves_a_change_without_a_pass() {
-    let mut cluster = Downgrades::new(IN_PARTS);
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
     cluster.schedule(&id(TENANTS));
 
     cluster.0.configure(
@@ -211,7 +209,7 @@ fn an_anchor_in_the_configuration_moves_a_change_without_a_pass() {
 fn changes_follow_the_periods_of_a_restored_quota_even_if_the_calendar_outruns_the_pass() {
     for (anchor, end) in [("2026-03-20", FEBRUARY - 12 * DAY), ("2026-03-10", FEBRUARY + 9 * DAY)] {
         for minute in [START, end - 1, end] {
-            let mut cluster = Downgrades::new(IN_PARTS);
+            let mut cluster = Downgrades::new(PROTOCOL_MAX);
             cluster.move_all_period_ends(anchor);
 
             cluster.0.advance(minute);
@@ -226,7 +224,7 @@ fn changes_follow_the_periods_of_a_restored_quota_even_if_the_calendar_outruns_t
 #[test]
 fn setting_the_calendar_back_undoes_all_parts_and_leaves_no_trace_on_bills() {
     for is_complete in [false, true] {
-        let mut cluster = Downgrades::new(IN_PARTS);
+        let mut cluster = Downgrades::new(PROTOCOL_MAX);
         for id in (0..TENANTS).map(id) {
             cluster.report(&id, &cluster.row(&id));
         }
@@ -251,7 +249,7 @@ fn setting_the_calendar_back_undoes_all_parts_and_leaves_no_trace_on_bills() {
 
 #[test]
 fn a_new_leader_finishes_the_backlog_in_turns_with_tenant_changes() {
-    let mut cluster = Downgrades::new(IN_PARTS);
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
     cluster.0.advance(FEBRUARY);
     let mut lender = Lender::new(1);
     let mut clock = ClusterClock::restarted(cluster.0.state.cluster_time(), 1, MonoNs(0));

@@ -121,6 +121,77 @@ fn replicated_state_stays_deterministic() {
     assert!(found.is_empty(), "not allowed there:\n{}", found.join("\n"));
 }
 
+const MIGRATION: &str = "cluster/state/migration";
+
+#[test]
+fn only_the_migration_compares_an_old_protocol() {
+    let mut found = Vec::new();
+    for (path, text) in CRATES.iter().flat_map(|folder| sources(folder)) {
+        if !path.starts_with(MIGRATION) {
+            let lines = production(&path, &text).lines().filter(|line| compares_old_protocol(line));
+            found.extend(lines.map(|line| format!("{path}: {}", line.trim())));
+        }
+    }
+    assert!(found.is_empty(), "a node serves only from `PROTOCOL_MIN` on:\n{}", found.join("\n"));
+}
+
+#[test]
+fn comparisons_with_old_protocols_are_found() {
+    for line in [
+        "if view.protocol >= 4 {",
+        "let is_old = 10 > state.protocol();",
+        "protocol_max == 3",
+        "self.protocol().min(9)",
+        "matches!(protocol, 2..=8)",
+        "if (2..9).contains(&entry.protocol) {",
+        "protocol > FIRST_PROTOCOL",
+    ] {
+        assert!(compares_old_protocol(line), "{line}");
+    }
+    for line in
+        ["protocol < PROTOCOL_MIN", "protocol >= 12", "count > 3 && protocol > max", "// protocol > 4"]
+    {
+        assert!(!compares_old_protocol(line), "{line}");
+    }
+}
+
+/// Each branch keeps an old rule in the middle of today's code. Give new behaviour a new command or field
+/// instead, so that old log entries keep their meaning.
+#[test]
+fn old_rules_do_not_spread() {
+    const BRANCHES: usize = 0;
+
+    let mut found = Vec::new();
+    for (path, text) in sources("cluster/state") {
+        if !path.starts_with(MIGRATION) {
+            let code: String = production(&path, &text).lines().map(without_comment).collect();
+            found.extend(code.matches(".before_").map(|_| path.clone()));
+        }
+    }
+    assert_eq!(found.len(), BRANCHES, "the number may only fall: {found:#?}");
+}
+
+/// Whether a line compares a protocol with a number below 11.
+fn compares_old_protocol(line: &str) -> bool {
+    let code = without_comment(line).replace("()", "").replace(' ', "");
+    let is_old = |word: &str| word == "FIRST_PROTOCOL" || word.parse().is_ok_and(|number: u16| number < 11);
+    let is_protocol = |word: &str| word.contains("protocol") && !word.contains("proxy");
+
+    let operators = ["<=", ">=", "==", "!=", "<", ">", ".min(", ".max(", ".contains(&"];
+    let is_pattern = code.contains("matches!(");
+    operators.into_iter().chain(is_pattern.then_some(",")).any(|operator| {
+        code.match_indices(operator).any(|(start, _)| {
+            let is_separator = |character: char| !is_in_name(character) && character != '.';
+            let left = code[..start].trim_end_matches(')').rsplit(is_separator).next().unwrap_or_default();
+            let right = code[start + operator.len()..].split(is_separator).next().unwrap_or_default();
+            let compares = |protocol: &str, other: &str| {
+                protocol.rsplit('.').next().is_some_and(is_protocol) && other.split("..").any(is_old)
+            };
+            compares(left, right) || compares(right, left)
+        })
+    })
+}
+
 /// `testing` modules are always compiled, because a feature would compile each crate once with and once
 /// without it.
 #[test]

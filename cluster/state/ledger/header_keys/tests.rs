@@ -1,27 +1,26 @@
 use config::gateway::GatewayConfiguration;
 
 use super::*;
-use crate::command::Command;
+use crate::PROTOCOL_MAX;
 use crate::ids::SessionId;
 use crate::layouts::header_key::{MERGED_MAX, value_key};
 use crate::ledger::key::limit_id;
-use crate::rate_shares::{ShareBatch, ShareItem};
 use crate::tests::draws::rig::{EXPIRY, Rig};
 use crate::tests::fixture::{Cluster, S, item, stamped, through_snapshot};
 
 const QUOTAS: usize = 6;
 const BUCKETS_MAX: u64 = 256;
-const HOUR: u64 = 3600 * S;
+pub(crate) const HOUR: u64 = 3600 * S;
 
-struct Fixture {
-    cluster: Cluster,
-    session: SessionId,
+pub(crate) struct Fixture {
+    pub(crate) cluster: Cluster,
+    pub(crate) session: SessionId,
     configuration: GatewayConfiguration,
 }
 
 impl Fixture {
     /// Several quotas by header, each with this limit.
-    fn new(protocol: u16, limit: &str) -> Self {
+    pub(crate) fn new(protocol: u16, limit: &str) -> Self {
         let quota = |number| format!("q{number}: {{key: {{header: x-customer}}, limit: {limit}}}");
         let quotas = (0..QUOTAS).map(quota).collect::<Vec<_>>().join(", ");
         let text = format!("{{upstreams: {{}}, routes: [], quotas: {{{quotas}}}}}");
@@ -38,29 +37,25 @@ impl Fixture {
         self
     }
 
-    fn switch(&mut self) {
-        self.cluster.state.apply(0, 1, &Command::SetProtocol(9));
-    }
-
-    fn slot(&self, quota: usize, slot: u64) -> Key {
+    pub(crate) fn slot(&self, quota: usize, slot: u64) -> Key {
         Key { limit: limit_id(&self.configuration.quotas[quota]), tenant: 0, value: slot }
     }
 
     /// One of the values of a slot.
-    fn value(&self, quota: usize, slot: u64, number: u64) -> Key {
+    pub(crate) fn value(&self, quota: usize, slot: u64, number: u64) -> Key {
         value_key(self.slot(quota, slot + 2 * number * Key::SHARED_SLOTS))
     }
 
     /// Leases up to `tokens` at time 0, and returns how many were granted.
-    fn lease(&mut self, key: Key, tokens: u64, ttl_ns: u64) -> u64 {
+    pub(crate) fn lease(&mut self, key: Key, tokens: u64, ttl_ns: u64) -> u64 {
         self.cluster.one(0, self.session, item(key, None, 0, 0, tokens, ttl_ns)).grant
     }
 
-    fn spend(&mut self, key: Key, tokens: u64) -> u64 {
+    pub(crate) fn spend(&mut self, key: Key, tokens: u64) -> u64 {
         self.lease(key, tokens, 0)
     }
 
-    fn level(&self, key: Key, at: u64) -> i64 {
+    pub(crate) fn level(&self, key: Key, at: u64) -> i64 {
         self.cluster.state.shadow(key, ClusterTime(at)).expect("the key has a limit").central()
     }
 
@@ -75,23 +70,10 @@ impl Fixture {
 }
 
 #[test]
-fn each_value_keeps_what_its_slot_has_spent_or_leased_and_then_counts_alone() {
-    let mut fixture = Fixture::new(8, "100/1d");
-    fixture.spend(fixture.slot(0, 7), 30);
-    fixture.lease(fixture.slot(0, 7), 2, 6 * S);
-
-    fixture.switch();
-
-    let values = [fixture.value(0, 7, 0), fixture.value(0, 7, 1), fixture.value(0, 8, 0)];
-    assert_eq!(values.map(|key| fixture.level(key, 0)), [68, 68, 100]);
-    assert_eq!(values.map(|key| fixture.spend(key, 1000)), [68, 68, 100]);
-}
-
-#[test]
 fn a_slot_grants_until_one_of_its_values_has_a_bucket() {
     for number in [0, 7, Key::SHARED_SLOTS - 1] {
         // given a node that has not yet seen the switch
-        let mut fixture = Fixture::new(9, "100/1d");
+        let mut fixture = Fixture::new(PROTOCOL_MAX, "100/1d");
         let slot = fixture.slot(0, number);
         assert_eq!(fixture.spend(slot, 5), 5);
 
@@ -107,29 +89,8 @@ fn a_slot_grants_until_one_of_its_values_has_a_bucket() {
 }
 
 #[test]
-fn a_rate_share_of_the_slot_withholds_its_rate_for_one_ttl() {
-    // given a slot of which a node refills 32 tokens per second by itself
-    let mut fixture = Fixture::new(8, "{rate: 128/s, burst: 3200}");
-    let items = vec![ShareItem { key: fixture.slot(0, 7), spent: 0, parts: 8 }];
-    let shares = ShareBatch { ttl_ns: HOUR, items };
-    fixture.cluster.batch_with_shares(0, fixture.session, vec![], Some(shares));
-
-    // when a value of that slot and one of another are exhausted
-    fixture.switch();
-    let values = [fixture.value(0, 7, 0), fixture.value(0, 8, 0)];
-    for key in values {
-        fixture.spend(key, 3200);
-    }
-    fixture.cluster.state = through_snapshot(&fixture.cluster.state);
-
-    // then the first refills slower, for 6.25 s
-    let withheld = |at| fixture.level(values[1], at) - fixture.level(values[0], at);
-    assert_eq!([S, 7 * S, 9 * S].map(withheld), [32, 200, 200]);
-}
-
-#[test]
 fn a_new_customer_gets_its_burst_during_a_flood() {
-    let mut fixture = Fixture::new(9, "100/1d").small();
+    let mut fixture = Fixture::new(PROTOCOL_MAX, "100/1d").small();
 
     assert_eq!(fixture.flood(), 200);
 
@@ -143,7 +104,7 @@ fn a_new_customer_gets_its_burst_during_a_flood() {
 #[test]
 fn an_evicted_value_gets_no_second_burst() {
     // given two values with one merged bucket, of which one has also inherited from its slot
-    let mut fixture = Fixture::new(9, "100/1d").small();
+    let mut fixture = Fixture::new(PROTOCOL_MAX, "100/1d").small();
     let values = [fixture.value(0, 50, 0), fixture.value(0, 50 + MERGED_MAX, 0)];
     fixture.spend(fixture.slot(0, 50), 10);
     fixture.spend(values[0], 60);
@@ -162,7 +123,7 @@ fn an_evicted_value_gets_no_second_burst() {
 
 #[test]
 fn a_flood_evicts_no_lease_and_no_key_of_another_quota_and_leaves_nothing_behind() {
-    let mut fixture = Fixture::new(9, "100/1d").small();
+    let mut fixture = Fixture::new(PROTOCOL_MAX, "100/1d").small();
     let kept = [fixture.value(0, 0, 0), fixture.value(1, 0, 0)];
     fixture.lease(kept[0], 1, HOUR);
     fixture.spend(kept[1], 1);
@@ -179,7 +140,7 @@ fn a_flood_evicts_no_lease_and_no_key_of_another_quota_and_leaves_nothing_behind
 #[test]
 fn floods_on_several_quotas_leave_room_for_the_others() {
     // given floods whose buckets cannot be evicted, on all quotas but the first
-    let mut fixture = Fixture::new(9, "100/1d").small();
+    let mut fixture = Fixture::new(PROTOCOL_MAX, "100/1d").small();
     for number in 0..BUCKETS_MAX / 4 {
         for quota in 1..QUOTAS {
             fixture.lease(fixture.value(quota, number, 0), 1, HOUR);
@@ -197,7 +158,7 @@ fn floods_on_several_quotas_leave_room_for_the_others() {
 #[test]
 fn a_value_pays_for_an_expired_permit_even_if_its_merged_bucket_has_not() {
     // given a value that a crashed node had released, so that it has more tokens than a new key
-    let fixture = Fixture::new(9, "{rate: 1/s, burst: 6}").small();
+    let fixture = Fixture::new(PROTOCOL_MAX, "{rate: 1/s, burst: 6}").small();
     let [released, drawn] = [0, 1].map(|number| fixture.value(0, 50, number));
     let mut rig = Rig::configured(fixture.cluster.clone(), &fixture.configuration);
     rig.constrain(released);

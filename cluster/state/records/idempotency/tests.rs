@@ -151,7 +151,7 @@ fn a_tenant_that_fills_its_share_leaves_room_for_others_and_keeps_its_replays() 
         store.apply_at(&begin_owned(count, "pay", "acme"), ClusterTime(0)),
         IdempotencyStatus::Claimed
     );
-    let top = store.usage(Feature::TenantBounds.since()).top.expect("there are owners");
+    let top = store.usage().top.expect("there are owners");
     assert!(top.owner == "tenant greedy" && top.used >= top.limit, "{top:?}");
 }
 
@@ -199,14 +199,6 @@ fn a_purge_deletes_the_selected_records_except_those_in_flight() {
 }
 
 #[test]
-fn an_older_protocol_gets_a_plain_begin_and_no_purge() {
-    let owned = begin_owned(1, "a", "x");
-    assert_eq!(owned.clone().for_protocol(Feature::TenantBounds.since()), Some(owned.clone()));
-    assert!(matches!(owned.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
-    assert_eq!(IdempotencyChange::Purge(Selection::default()).for_protocol(3), None);
-}
-
-#[test]
 fn a_legacy_begin_reports_an_existing_record_and_creates_none() {
     let mut store = IdempotencyRecords::default();
     let key = IdempotencyKey([1; 32]);
@@ -216,7 +208,6 @@ fn a_legacy_begin_reports_an_existing_record_and_creates_none() {
     assert_eq!(store, IdempotencyRecords::default());
     store.apply_at(&begin(1, 1, 7), ClusterTime(0));
     assert_eq!(store.apply_at(&legacy, ClusterTime(0)), IdempotencyStatus::InFlight);
-    assert!(matches!(legacy.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
 }
 
 fn begin_with_credentials(payload: u8, credentials: u8, attempt: u128) -> IdempotencyChange {
@@ -263,7 +254,7 @@ fn after_the_switch_to_protocol_12_the_older_form_is_only_looked_up() {
     let mut state = Cluster::with_protocol(switch - 1).state;
     state.apply(50, 1, &Command::Idempotency(early.clone()));
     assert!(!state.has_no_legacy_record(&late), "another node may still claim it");
-    assert_eq!(begin_with_credentials(1, 1, 1).for_protocol(switch - 1), None);
+    assert_eq!([early.protocol(), begin_with_credentials(1, 1, 1).protocol()], [switch - 1, switch]);
 
     state.apply(51, 1, &Command::SetProtocol(switch));
 
@@ -277,7 +268,7 @@ fn after_the_switch_to_protocol_12_the_older_form_is_only_looked_up() {
 
 #[test]
 fn owners_survive_a_snapshot() {
-    let mut state = Cluster::with_protocol(Feature::TenantBounds.since()).state;
+    let mut state = Cluster::with_protocol(PROTOCOL_MIN).state;
     state.apply(51, 1, &Command::Idempotency(begin_owned(1, "pay", "acme")));
     state.apply(52, 1, &Command::Idempotency(begin(2, 1, 1)));
     let restored = through_snapshot(&state);
@@ -329,7 +320,7 @@ fn concurrent_visitors_cannot_fill_the_store_and_are_reported_together() {
     (0..2_100).for_each(|number| respond(&mut store, number, &long));
 
     assert!(store.bytes < IdempotencyRecords::BYTES_MAX / 16 * 15, "{}", store.bytes);
-    let top = store.usage(Feature::VisitorShares.since()).top.expect("there are owners");
+    let top = store.usage().top.expect("there are owners");
     assert_eq!(top.owner, "anonymous callers");
 
     store.apply_at(&IdempotencyChange::Purge(Selection::default()), ClusterTime(0));
@@ -337,22 +328,9 @@ fn concurrent_visitors_cannot_fill_the_store_and_are_reported_together() {
 }
 
 #[test]
-fn no_address_is_replicated_before_protocol_10() {
-    let change = begin_anonymous(1, "shop", 1);
-    assert_eq!(change.protocol(), 10);
-    assert_eq!(change.clone().for_protocol(10), Some(change.clone()));
-    assert_eq!(change.clone().for_protocol(9), Some(begin_as(1, "shop", Owner::Route(route("shop")))));
-    assert!(matches!(change.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
-
-    let purge = IdempotencyChange::Purge(Selection { route: None, owner: Some(visitor("shop", 1)) });
-    assert_eq!(purge.for_protocol(9), None);
-}
-
-#[test]
-fn anonymous_records_from_before_and_after_an_upgrade_survive_a_snapshot() {
-    let mut state = Cluster::with_protocol(9).state;
+fn anonymous_records_with_and_without_an_address_survive_a_snapshot() {
+    let mut state = Cluster::with_protocol(PROTOCOL_MIN).state;
     state.apply(51, 1, &Command::Idempotency(begin_as(1, "shop", Owner::Route(route("shop")))));
-    state.apply(52, 1, &Command::SetProtocol(10));
     state.apply(53, 1, &Command::Idempotency(begin_anonymous(2, "shop", 1)));
 
     let restored = through_snapshot(&state);

@@ -1,14 +1,13 @@
 //! API keys: creation, rotation with a grace period, expiry and per-tenant shares. Only hashes are stored.
 
 use config::ids::{KeyName, TenantId};
-use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 use world::capacity::{Owner, Usage, is_within_share};
 
 use super::{Keyring, KeyringChange, KeyringError};
-use crate::UPGRADE_ALL;
 use crate::digest::Digester;
+use crate::migration::OldRules;
 use crate::paged::PageKey;
 
 /// SHA-256 of a credential. The cluster never stores the credential itself.
@@ -54,7 +53,8 @@ pub struct ApiKey {
 }
 
 impl ApiKey {
-    /// Reserved name prefix of the keys that stand for operators in protocol 3. No route accepts such a key.
+    /// Reserved name prefix of operators, which share one namespace with API keys. No route accepts such a
+    /// key.
     pub const OPERATOR_PREFIX: &str = "operator.";
 
     /// The expiry of a revoked key.
@@ -104,25 +104,16 @@ impl ApiKey {
     }
 }
 
-/// The most API keys that a cluster can hold under its protocol.
+/// The most API keys that a cluster can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyCapacity(pub usize);
 
 impl KeyCapacity {
-    /// Before [`Feature::MillionTenants`].
     pub const LEGACY: Self = Self(100_000);
     pub const MAX: Self = Self(2_000_000);
 
-    pub fn of(protocol: u16) -> Self {
-        if protocol.supports(Feature::MillionTenants) { Self::MAX } else { Self::LEGACY }
-    }
-
-    /// A sentence to append to an error. Empty if no upgrade raises the limit.
-    pub fn upgrade_hint(self) -> String {
-        if self.0 >= Self::MAX.0 {
-            return String::new();
-        }
-        format!(" To raise the cluster's limit to {} API keys, {UPGRADE_ALL}.", Self::MAX.0)
+    pub fn of(_protocol: u16) -> Self {
+        Self::MAX
     }
 
     /// Checks that one more key fits into a cluster that has `used` keys.
@@ -146,17 +137,16 @@ impl KeyCapacity {
 
 impl Keyring {
     /// The number of API keys, and the tenant that has the most.
-    pub fn key_usage(&self, protocol: u16) -> Usage {
+    pub fn key_usage(&self, _protocol: u16) -> Usage {
         let largest = self.tenant_with_most_keys();
         let largest = largest.map(|(tenant, count)| (Owner::Tenant(tenant.clone()), count));
-        Usage::new(self.key_count() as u64, KeyCapacity::of(protocol).0 as u64, largest)
+        Usage::new(self.key_count() as u64, KeyCapacity::MAX.0 as u64, largest)
     }
 
     /// Revokes the keys of `tenant` that were created at or before `cutoff`. Of a large tenant it visits only
     /// the first keys, and the proposer continues with [`KeyringChange::RevokeKeys`].
-    pub(super) fn revoke_tenant(&mut self, tenant: &TenantId, cutoff: UnixMs, protocol: u16) {
-        let keys_max =
-            if protocol.supports(Feature::MillionTenants) { KeyringChange::KEYS_MAX } else { usize::MAX };
+    pub(super) fn revoke_tenant(&mut self, tenant: &TenantId, cutoff: UnixMs, old_rules: OldRules) {
+        let keys_max = if old_rules.before_million_tenants() { usize::MAX } else { KeyringChange::KEYS_MAX };
         let names: Vec<KeyName> = self.keys_of(tenant).take(keys_max).map(|key| key.name.clone()).collect();
         names.iter().for_each(|name| self.api_keys.revoke(name, tenant, cutoff));
     }
@@ -175,11 +165,15 @@ impl Keyring {
     ///
     /// # Errors
     /// That of the first key that cannot be created.
-    pub fn with_imported(&self, keys: &[ApiKey], protocol: u16) -> Result<Self, KeyringError> {
+    pub fn with_imported(&self, keys: &[ApiKey], _protocol: u16) -> Result<Self, KeyringError> {
+        self.with_created(keys, OldRules::NONE)
+    }
+
+    pub(super) fn with_created(&self, keys: &[ApiKey], old_rules: OldRules) -> Result<Self, KeyringError> {
         let mut keyring = self.clone();
         for key in keys {
             match keyring.key(&key.name) {
-                None => keyring.create_key(key, protocol)?,
+                None => keyring.create_key(key, old_rules)?,
                 Some(stored) if stored.has_same_access(key) && stored.expires == key.expires => {}
                 Some(_) => return Err(KeyringError::NameTaken(key.name.clone())),
             }
@@ -187,19 +181,17 @@ impl Keyring {
         Ok(keyring)
     }
 
-    pub(super) fn create_key(&mut self, key: &ApiKey, protocol: u16) -> Result<(), KeyringError> {
+    pub(super) fn create_key(&mut self, key: &ApiKey, old_rules: OldRules) -> Result<(), KeyringError> {
         match self.key(&key.name) {
             Some(existing) if (existing.hash, existing.created) == (key.hash, key.created) => return Ok(()),
             Some(_) => return Err(KeyringError::NameTaken(key.name.clone())),
             None => self.check_hash_is_unused(&key.hash)?,
         }
         let share = match &key.tenant {
-            Some(tenant) if protocol.supports(Feature::TenantBounds) => {
-                Some((tenant, self.key_count_of(tenant)))
-            }
+            Some(tenant) if !old_rules.before_tenant_bounds() => Some((tenant, self.key_count_of(tenant))),
             _ => None,
         };
-        KeyCapacity::of(protocol).check(self.key_count(), share)?;
+        old_rules.key_capacity().check(self.key_count(), share)?;
 
         self.revoked_secrets.remove(&key.hash);
         self.api_keys.insert(key.clone());

@@ -3,7 +3,7 @@
 use crate::digest::Digester;
 use crate::secret::SecretKey;
 
-/// The rotated key. `None` until the first rotation, which needs protocol 4.
+/// The rotated key. `None` until the first rotation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CookieKey(pub Option<SecretKey>);
 

@@ -13,7 +13,7 @@ use crate::digest::Digester;
 use crate::ordered::OrderedMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct KeyTable {
+pub(crate) struct KeyTable {
     by_name: OrderedMap<KeyName, Arc<ApiKey>>,
     /// Holds the keys rather than their names, so that a request compares no strings.
     by_hash: OrderedMap<KeyHash, Arc<ApiKey>>,

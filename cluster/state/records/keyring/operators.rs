@@ -1,24 +1,17 @@
 //! Operators of the admin API: role, team and credential, for role-based access control (RBAC).
-//!
-//! Protocol 3 stores an operator as an API key (see `legacy`). The switch to protocol 4 converts these keys
-//! into records, at the same log index on every node. [`Keyring`]'s look-ups read both forms, so callers only
-//! ever see an [`Operator`].
 
-mod legacy;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use config::ids::{IssuerName, KeyName, TeamName};
-use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
-use super::{ApiKey, KeyCapacity, KeyHash, Keyring, KeyringChange, KeyringError};
+use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError};
 use crate::digest::Digester;
 use crate::paged::Paged;
 
@@ -47,12 +40,8 @@ impl Role {
     pub const ALL: [Self; 5] = [Self::Viewer, Self::Billing, Self::Provisioner, Self::Operator, Self::Owner];
 
     /// Whether the nodes of a cluster with this protocol know the role.
-    pub fn exists_in(self, protocol: u16) -> bool {
-        match self {
-            Self::Viewer | Self::Operator | Self::Owner => true,
-            Self::Billing => protocol.supports(Feature::OperatorRecords),
-            Self::Provisioner => protocol.supports(Feature::Provisioners),
-        }
+    pub fn exists_in(self, _protocol: u16) -> bool {
+        true
     }
 
     fn rank(self) -> Option<usize> {
@@ -90,11 +79,10 @@ impl fmt::Display for Role {
 
 /// An operator's name: at most 55 bytes of `a-z`, `0-9`, `-`, `_` and `.`.
 ///
-/// It holds the name of the API key that stands for the operator in protocol 3, so every operator has that
-/// form too.
+/// It holds the name with [`ApiKey::OPERATOR_PREFIX`], because operators and API keys share one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct OperatorName(KeyName);
+pub struct OperatorName(pub(crate) KeyName);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid operator name {name:?}. Use at most 55 of the characters a-z, 0-9, '-', '_' and '.'.")]
@@ -142,7 +130,7 @@ pub enum ExternalCredential {
     Claim { issuer: IssuerName, claim: String, value: String },
 }
 
-/// The admin API shows this form and protocol 3 stores it, so it must not change.
+/// The admin API shows this form and the digest covers it, so it must not change.
 impl fmt::Display for ExternalCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -190,20 +178,14 @@ pub enum OperatorChange {
 }
 
 impl OperatorChange {
-    /// The change to propose in a cluster that uses `protocol`. The result stays valid if the protocol is
-    /// raised meanwhile.
-    pub fn for_protocol(self, protocol: u16) -> KeyringChange {
-        match self {
-            change if protocol.supports(Feature::OperatorRecords) => KeyringChange::Operator(change),
-            Self::Add(operator) => KeyringChange::Create(legacy::encode(&operator)),
-            Self::Remove(name) => KeyringChange::Delete(name.0),
-        }
+    /// The change to propose.
+    pub fn for_protocol(self, _protocol: u16) -> KeyringChange {
+        KeyringChange::Operator(self)
     }
 }
 
-/// The operators that are stored as records. Empty before protocol 4.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Operators {
+pub(crate) struct Operators {
     by_name: Paged<KeyName, Arc<Operator>>,
     by_hash: Paged<KeyHash, Arc<Operator>>,
     /// Those of provisioners. They are not part of [`Operator`], because its layout is released.
@@ -280,33 +262,23 @@ fn scopes_digest(key_name: &KeyName, scopes: &[String]) -> u64 {
 }
 
 impl Keyring {
-    /// Maximum number of operators. All operators of protocol 3, which are API keys, fit.
-    pub const OPERATORS_MAX: usize = KeyCapacity::LEGACY.0;
-
-    /// The operators that are stored as API keys.
-    fn legacy_operators(&self) -> impl Iterator<Item = Operator> {
-        let first = KeyName::parse(ApiKey::OPERATOR_PREFIX).expect("the prefix is a valid name");
-        let keys = self.keys_from(Bound::Included(first)).take_while(|key| key.operator().is_some());
-        keys.filter_map(|key| legacy::decode(key))
-    }
+    /// Maximum number of operators.
+    pub const OPERATORS_MAX: usize = 100_000;
 
     /// All operators, including expired ones, sorted by name.
     pub fn operators(&self) -> Vec<Arc<Operator>> {
-        let legacy = self.legacy_operators().map(Arc::new);
-        let mut all: Vec<_> = self.operators.iter().cloned().chain(legacy).collect();
+        let mut all: Vec<_> = self.operators.iter().cloned().collect();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
     pub fn operator(&self, name: &OperatorName) -> Option<Arc<Operator>> {
-        let legacy = || legacy::decode(self.key(&name.0)?).map(Arc::new);
-        self.operators.by_name.get(&name.0).cloned().or_else(legacy)
+        self.operators.by_name.get(&name.0).cloned()
     }
 
     /// The operator whose credential has this hash. The caller checks [`Operator::is_valid_at`].
     pub fn find_operator(&self, hash: &KeyHash) -> Option<Arc<Operator>> {
-        let legacy = || legacy::decode(self.find(hash)?.0).map(Arc::new);
-        self.operators.find(hash).cloned().or_else(legacy)
+        self.operators.find(hash).cloned()
     }
 
     /// The scopes that a provisioner may give to API keys. Empty for other roles.
@@ -336,20 +308,5 @@ impl Keyring {
         }
         self.operators.insert(operator.clone());
         Ok(())
-    }
-
-    /// The operator that `key` stands for, if `protocol` stores it as a record. A node that has not yet seen
-    /// the switch still proposes the old form.
-    pub(super) fn late_legacy_operator(key: &ApiKey, protocol: u16) -> Option<Operator> {
-        (protocol.supports(Feature::OperatorRecords)).then(|| legacy::decode(key)).flatten()
-    }
-
-    /// Converts the API keys that stand for operators into records.
-    pub(super) fn migrate_operators(&mut self) {
-        let operators: Vec<Operator> = self.legacy_operators().collect();
-        for operator in operators {
-            self.api_keys.remove(&operator.name.0);
-            self.operators.insert(operator);
-        }
     }
 }

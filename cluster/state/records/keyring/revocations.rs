@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::ids::{IssuerName, TenantId};
-use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 use world::capacity::Usage;
 
 use super::{Keyring, KeyringError};
 use crate::digest::Digester;
+use crate::migration::OldRules;
 
 /// Selects the tokens that a revocation covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,9 +75,9 @@ impl Revocations {
         revoked: &RevocationTarget,
         cutoff: Cutoff,
         now: UnixMs,
-        protocol: u16,
+        old_rules: OldRules,
     ) -> Result<(), KeyringError> {
-        let has_shares = protocol.supports(Feature::TenantBounds);
+        let has_shares = !old_rules.before_tenant_bounds();
         let competes = |other: &RevocationTarget| !has_shares || other.scope.kind() == revoked.scope.kind();
         let is_full = |all: &BTreeMap<RevocationTarget, Cutoff>| {
             all.len() >= Keyring::REVOCATIONS_MAX

@@ -1,18 +1,18 @@
 use config::ids::IssuerName;
-use config::protocol::Feature;
 
 use super::*;
+use crate::PROTOCOL_MAX;
 use crate::ids::ClusterTime;
 
-const DAY: u64 = 86_400_000;
+pub(crate) const DAY: u64 = 86_400_000;
 
-fn entry(index: u64, protocol: u16) -> EntryContext {
+pub(crate) fn entry(index: u64, protocol: u16) -> EntryContext {
     EntryContext { index, protocol, now: ClusterTime(0), secret: None }
 }
 
 impl Keyring {
     fn change(&mut self, index: u64, change: &KeyringChange) -> Result<u64, KeyringError> {
-        self.apply(change, entry(index, Feature::TenantBounds.since()))
+        self.apply(change, entry(index, PROTOCOL_MAX))
     }
 }
 
@@ -20,7 +20,7 @@ fn name(text: &str) -> KeyName {
     KeyName::parse(text).expect("a valid name")
 }
 
-fn key(text: &str, hash: u8) -> ApiKey {
+pub(crate) fn key(text: &str, hash: u8) -> ApiKey {
     ApiKey {
         name: name(text),
         tenant: TenantId::parse("acme").ok(),
@@ -33,7 +33,7 @@ fn key(text: &str, hash: u8) -> ApiKey {
     }
 }
 
-fn with(keys: &[ApiKey]) -> Keyring {
+pub(crate) fn with(keys: &[ApiKey]) -> Keyring {
     let mut keyring = Keyring::default();
     for (index, key) in (1..).zip(keys) {
         assert_eq!(keyring.change(index, &KeyringChange::Create(key.clone())), Ok(index));
@@ -113,7 +113,13 @@ fn token(issued: Option<u64>) -> TokenFacts {
     }
 }
 
-fn revoke(issuer: Option<&str>, whose: RevocationScope, until: u64, kept: u64, now: u64) -> KeyringChange {
+pub(crate) fn revoke(
+    issuer: Option<&str>,
+    whose: RevocationScope,
+    until: u64,
+    kept: u64,
+    now: u64,
+) -> KeyringChange {
     KeyringChange::Revoke {
         revoked: RevocationTarget {
             issuer: issuer.and_then(|name| IssuerName::parse(name).ok()),
@@ -204,11 +210,7 @@ fn token_revocations_do_not_block_those_of_a_subject_or_a_tenant() {
         Err(KeyringError::RevocationsFull)
     );
     let acme = of(RevocationScope::Tenant(TenantId::parse("acme").expect("a tenant")));
-    assert_eq!(
-        keyring.apply(&acme, entry(2, 3)),
-        Err(KeyringError::RevocationsFull),
-        "old logs replay unchanged"
-    );
+
     assert_eq!(keyring.change(2, &acme), Ok(2));
     assert_eq!(keyring.change(3, &of(RevocationScope::Subject("ann".into()))), Ok(3));
     let used = |kind, day| keyring.revocation_usage(kind, UnixMs(day * DAY)).used;
@@ -216,7 +218,7 @@ fn token_revocations_do_not_block_those_of_a_subject_or_a_tenant() {
     assert_eq!(used(RevocationKind::Token, 9), 0, "expired ones make room");
 }
 
-fn numbered_key(number: usize, tenant: Option<&str>) -> ApiKey {
+pub(crate) fn numbered_key(number: usize, tenant: Option<&str>) -> ApiKey {
     let mut hash = [0; 32];
     hash[..8].copy_from_slice(&(number as u64).to_le_bytes());
     let tenant = tenant.and_then(|tenant| TenantId::parse(tenant).ok());
@@ -224,25 +226,18 @@ fn numbered_key(number: usize, tenant: Option<&str>) -> ApiKey {
 }
 
 #[test]
-fn one_tenant_cannot_take_all_api_keys_and_api_keys_cannot_block_a_new_operator() {
-    let mut keyring = Keyring::default();
-    let make = |number, tenant| KeyringChange::Create(numbered_key(number, tenant));
-    let half = KeyCapacity::LEGACY.0 / 2;
-    (0..half).for_each(|number| assert!(keyring.change(1, &make(number, Some("greedy"))).is_ok()));
-    let one_more = make(half, Some("greedy"));
-    assert!(matches!(keyring.change(2, &one_more), Err(KeyringError::KeyShareFull { .. })));
-    assert!(keyring.clone().apply(&one_more, entry(2, 3)).is_ok(), "old logs replay unchanged");
-    assert!(keyring.change(2, &make(half, Some("acme"))).is_ok());
-    assert_eq!(keyring.key_usage(4).top.map(|top| top.owner).as_deref(), Some("tenant greedy"));
+fn one_tenant_cannot_take_all_api_keys() {
+    let greedy = TenantId::parse("greedy").expect("a tenant");
+    let check = |used, held: Option<u64>| KeyCapacity::MAX.check(used, held.map(|held| (&greedy, held)));
+    let half = KeyCapacity::MAX.0 / 2;
+
+    assert_eq!(check(half - 1, Some(half as u64 - 1)), Ok(()));
+    assert!(matches!(check(half, Some(half as u64)), Err(KeyringError::KeyShareFull { .. })));
+    assert_eq!(check(half, Some(0)), Ok(()));
     // Keys without a tenant may use the rest.
-    (half + 1..2 * half).for_each(|number| assert!(keyring.change(3, &make(number, None)).is_ok()));
-    let full = keyring.change(4, &make(2 * half, None)).expect_err("it is full").to_string();
-    assert!(full.contains("limit of 100000") && full.contains("to 2000000 API keys, upgrade"), "{full}");
-    let upgraded = Feature::MillionTenants.since();
-    assert!(keyring.clone().apply(&make(2 * half, Some("greedy")), entry(4, upgraded)).is_ok());
-    assert_eq!([upgraded - 1, upgraded].map(|it| keyring.key_usage(it).limit), [100_000, 2_000_000]);
-    let operator = ApiKey { tenant: None, scopes: vec!["role owner".to_owned()], ..key("operator.ann", 255) };
-    assert!(keyring.change(4, &KeyringChange::Create(operator)).is_ok());
+    assert_eq!(check(2 * half - 1, None), Ok(()));
+    let full = check(2 * half, None).expect_err("it is full").to_string();
+    assert!(full.contains("limit of 2000000"), "{full}");
 }
 
 #[test]
@@ -281,7 +276,7 @@ fn an_import_creates_all_keys_or_none_and_can_be_repeated() {
 }
 
 fn change_now(keyring: &mut Keyring, change: &KeyringChange) -> Result<u64, KeyringError> {
-    keyring.apply(change, entry(keyring.changed_at() + 1, Feature::KeyLifecycle.since()))
+    keyring.change(keyring.changed_at() + 1, change)
 }
 
 fn edit(text: &str, edit: KeyEdit) -> KeyringChange {
@@ -317,11 +312,6 @@ fn a_revoked_secret_cannot_be_extended_and_is_remembered_after_its_key() {
 
     let extend = edit("ci", KeyEdit { expires: Some(None), ..KeyEdit::default() });
     assert_eq!(change_now(&mut keyring, &extend), Err(KeyringError::Revoked(name("ci"))));
-
-    // Older nodes remember nothing, so neither does this one before the switch.
-    let mut before_switch = keyring.clone();
-    before_switch.change(9, &KeyringChange::Delete(name("ci"))).expect("it is deleted");
-    assert!(!before_switch.is_revoked(&KeyHash([1; 32])));
 
     for text in ["ci", "app"] {
         change_now(&mut keyring, &KeyringChange::Delete(name(text))).expect("it is deleted");
@@ -376,7 +366,10 @@ fn keys_are_listed_by_name_and_by_tenant() {
     assert_eq!((keyring.keys_of(&b).count(), keyring.key_count_of(&b)), (66, 66));
     let with_settings: Vec<_> = keyring.keys_with_settings_of(&b).map(|(key, _)| key.name.as_str()).collect();
     assert_eq!(with_settings, ["k4"]);
-    assert_eq!(keyring.key_usage(4).top.map(|top| (top.owner, top.used)), Some(("tenant a".to_owned(), 67)));
+    assert_eq!(
+        keyring.key_usage(PROTOCOL_MAX).top.map(|top| (top.owner, top.used)),
+        Some(("tenant a".to_owned(), 67))
+    );
 
     let mut restored = Keyring::default();
     keyring.parts().for_each(|part| assert_eq!(restored.restore(part), None));
@@ -393,16 +386,12 @@ fn the_keys_of_a_large_tenant_are_revoked_in_parts() {
     let revocation = revoke(None, RevocationScope::Tenant(acme.clone()), DAY, 9 * DAY, DAY);
     let revoked = |keyring: &Keyring| keyring.keys().filter(|key| key.is_revoked()).count();
 
-    let mut old = keyring.clone();
-    assert!(old.change(1, &revocation).is_ok());
-    assert_eq!(revoked(&old), count, "old logs replay unchanged");
-
     assert!(change_now(&mut keyring, &revocation).is_ok());
     assert_eq!(revoked(&keyring), KeyringChange::KEYS_MAX);
     let parts = keyring.remaining_revocations(&acme, UnixMs(DAY));
     assert_eq!(parts.len(), 2);
     parts.iter().for_each(|part| assert!(change_now(&mut keyring, part).is_ok()));
-    assert!(keyring.keys().eq(old.keys()));
+    assert_eq!(revoked(&keyring), count);
 
     // The name may belong to another tenant's key by the time a part is applied.
     let mut reused = with(&[numbered_key(999, Some("other"))]);

@@ -6,7 +6,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use serde::{Deserialize, Serialize};
 
-use super::{ScheduledChange, TenantUpdate, Tenants, TenantsError};
+use super::{ScheduledChange, TenantCapacity, TenantUpdate, Tenants, TenantsError};
 use crate::accounts::{AccountId, Accounts, CloseError, ClosureFingerprint};
 use crate::digest::Digester;
 use crate::ids::{Key, LimitId};
@@ -62,17 +62,26 @@ impl PeriodClosure {
         &self,
         tenants: &Tenants,
         document: &GatewayConfiguration,
-        protocol: u16,
+        _protocol: u16,
+    ) -> Result<Tenants, TenantsError> {
+        self.next_records_within(tenants, document, TenantCapacity::MAX)
+    }
+
+    pub(crate) fn next_records_within(
+        &self,
+        tenants: &Tenants,
+        document: &GatewayConfiguration,
+        capacity: TenantCapacity,
     ) -> Result<Tenants, TenantsError> {
         let mut next = tenants.clone();
         if let Some(change) = self.due_change(tenants) {
-            next.put_all(&[change.update.merge(tenants, document)], protocol)?;
+            next.put_all(&[change.update.merge(tenants, document)], capacity)?;
             next.edit_status(&self.tenant, |status| status.scheduled = None);
         }
         if let Some(update) = &self.update {
             tenants.check_update(update, document)?;
             let record = update.merge(&next, document);
-            next.put_all(&[record], protocol)?;
+            next.put_all(&[record], capacity)?;
         }
         Ok(next)
     }

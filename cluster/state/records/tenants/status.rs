@@ -73,8 +73,12 @@ impl Tenants {
         if self.status_count == 0 { None } else { self.statuses.get(id) }
     }
 
-    pub(super) fn check_room_for_status(&self, id: &TenantId, protocol: u16) -> Result<(), TenantsError> {
-        TenantCapacity::of(protocol).check(self.status_count, usize::from(self.status(id).is_none()))
+    pub(super) fn check_room_for_status(
+        &self,
+        id: &TenantId,
+        capacity: TenantCapacity,
+    ) -> Result<(), TenantsError> {
+        capacity.check(self.status_count, usize::from(self.status(id).is_none()))
     }
 
     pub(super) fn edit_status(&mut self, id: &TenantId, edit: impl FnOnce(&mut TenantStatus)) {

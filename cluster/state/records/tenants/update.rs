@@ -1,7 +1,7 @@
 //! Partial and conditional updates of one tenant.
 //!
-//! From protocol 6, the state machine merges an update into the current settings. Before that, the leader
-//! merges it when it forms the entry, and logs the whole record.
+//! The state machine merges an update into the current settings, so concurrent updates do not undo each
+//! other.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
-use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
@@ -54,21 +53,16 @@ pub enum TenantWrite {
 }
 
 impl TenantWrite {
-    /// The change to log on top of `tenants` and `document`.
+    /// The change to log.
     pub(crate) fn resolve(
         self,
-        tenants: &Tenants,
-        document: &GatewayConfiguration,
-        protocol: u16,
+        _tenants: &Tenants,
+        _document: &GatewayConfiguration,
+        _protocol: u16,
     ) -> Result<TenantsChange, TenantsError> {
         match self {
             Self::Change(change) => Ok(change),
-            Self::Update(update) if protocol.supports(Feature::Billing) => {
-                Ok(TenantsChange::Merge(vec![update]))
-            }
-            Self::Update(update) => {
-                tenants.resolve(&TenantsChange::Merge(vec![update]), document).map(Cow::into_owned)
-            }
+            Self::Update(update) => Ok(TenantsChange::Merge(vec![update])),
         }
     }
 }

@@ -1,41 +1,53 @@
 //! Allowances: the part of each large enough limit that the ledger withholds under protocols 2 to 8, because
-//! the nodes of those releases spend it without a lease. This version spends none. It needs them to replay
-//! old logs, and to run beside old nodes.
+//! the nodes of those releases spend it without a lease. A bucket that was last used under such
+//! a protocol still replays the limit tables of that time.
 //!
 //! Of a limit with rate r and burst B, each node with a session has a bucket of rate r/128 and burst ⌊B/32⌋.
 //! The ledger has the rest.
 
+use std::sync::Arc;
+
 use config::quota::Limit;
+
+use crate::State;
+use crate::ledger::Ledger;
+use crate::rate_shares::is_divisible;
 
 /// An allowance has 1/`BURST_PARTS` of the burst.
 const BURST_PARTS: u64 = 32;
-/// Maximum cluster size. Each member has one part, one more is needed while a member is replaced, and the
-/// ledger keeps one.
-pub const NODES_MAX: usize = BURST_PARTS as usize - 2;
 /// An allowance has 1/`RATE_PARTS` of the rate. This is small, because the refill of a node that is down is
 /// lost.
 const RATE_PARTS: u64 = 128;
-/// Buckets that take longer to fill have no allowances, because gateways would have to remember spends for
-/// that long.
-const FILL_NS_MAX: u128 = 60_000_000_000;
+
+impl State {
+    /// Must follow every change of the sessions before protocol 9.
+    pub(crate) fn reserve_allowances(&mut self) {
+        if !self.old_rules().before_allowances() {
+            self.ledger.count_nodes();
+        }
+    }
+}
+
+impl Ledger {
+    /// Reserves allowances for newly registered nodes, and releases those of nodes whose sessions have
+    /// expired.
+    pub(crate) fn count_nodes(&mut self) {
+        self.push_table(Arc::clone(self.effective_limits()), self.sessions.nodes());
+    }
+}
 
 /// Each node's part of a limit. `None` if it would hold no token, or fill too slowly.
 pub fn allowance(limit: &Limit) -> Option<Limit> {
-    let burst = limit.burst / BURST_PARTS;
-    let fill_ns = u128::from(limit.burst) * u128::from(limit.per_ns) / u128::from(limit.tokens.max(1));
-    if burst == 0 || fill_ns > FILL_NS_MAX {
+    if !is_divisible(limit) {
         return None;
     }
 
-    // The rate is divided by stretching its period, which needs no rounding. The ledger's part also
-    // multiplies the tokens, so neither product may overflow.
-    let per_ns = limit.per_ns.checked_mul(RATE_PARTS)?;
-    limit.tokens.checked_mul(RATE_PARTS)?;
-    Some(Limit { tokens: limit.tokens, per_ns, burst })
+    // The rate is divided by stretching its period, which needs no rounding.
+    Some(Limit { tokens: limit.tokens, per_ns: limit.per_ns * RATE_PARTS, burst: limit.burst / BURST_PARTS })
 }
 
 /// The ledger's part of a limit: what the allowances of `nodes` nodes leave.
-pub(super) fn without_allowances(limit: &Limit, nodes: u64) -> Limit {
+pub(crate) fn without_allowances(limit: &Limit, nodes: u64) -> Limit {
     // The ledger keeps at least one part of the burst.
     let nodes = nodes.min(BURST_PARTS - 1);
     if nodes == 0 {

@@ -1,28 +1,38 @@
 //! An operator as protocol 3 stores it: an API key named `operator.NAME`, with the scopes `role ROLE`,
 //! `team TEAM` and `with CREDENTIAL`. Real scopes contain no space. This form is released, and decoding it is
-//! part of applying the log, so neither direction may change.
+//! part of applying the log, so it must not change.
 
-use config::ids::{IssuerName, TeamName};
+use std::ops::Bound;
 
-use super::{ApiKey, ExternalCredential, Operator, OperatorName, Role};
+use config::ids::{IssuerName, KeyName, TeamName};
+
+use super::OldRules;
+use crate::keyring::operators::{ExternalCredential, Operator, OperatorName, Role};
+use crate::keyring::{ApiKey, Keyring};
 
 const ROLE: &str = "role ";
 const TEAM: &str = "team ";
 const WITH: &str = "with ";
 
-pub(super) fn encode(operator: &Operator) -> ApiKey {
-    let role = format!("{ROLE}{}", operator.role);
-    let team = operator.team.as_ref().map(|team| format!("{TEAM}{team}"));
-    let external = operator.external.as_ref().map(|external| format!("{WITH}{external}"));
-    ApiKey {
-        name: operator.name.0.clone(),
-        tenant: None,
-        scopes: std::iter::once(role).chain(team).chain(external).collect(),
-        created: operator.created,
-        expires: operator.expires,
-        hash: operator.hash,
-        replaced: None,
-        last_used: None,
+impl OldRules {
+    /// The record to store instead of a new API key that stands for an operator. A node that had not seen the
+    /// switch to protocol 4 has still proposed such keys after it.
+    pub fn operator_record_of(self, key: &ApiKey) -> Option<Operator> {
+        if self.before_operator_records() { None } else { decode(key) }
+    }
+}
+
+impl Keyring {
+    /// Converts the API keys that stand for operators into records.
+    pub(super) fn convert_operator_keys(&mut self) {
+        let first = KeyName::parse(ApiKey::OPERATOR_PREFIX).expect("the prefix is a valid name");
+        let keys = self.keys_from(Bound::Included(first)).take_while(|key| key.operator().is_some());
+        let operators: Vec<Operator> = keys.filter_map(|key| decode(key)).collect();
+
+        for operator in operators {
+            self.api_keys.remove(&operator.name.0);
+            self.operators.insert(operator);
+        }
     }
 }
 
