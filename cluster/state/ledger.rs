@@ -54,7 +54,6 @@ use self::bucket_counts::{BUCKETS_MAX, BucketCounts};
 use self::client_keys::ClientKeys;
 use self::default_buckets::DefaultBuckets;
 use self::draw_permits::DrawPermits;
-use self::limit_change::ChangeRule;
 use self::limits::{Class, EffectiveLimits};
 use self::pages::{PAGES, Pages};
 use self::rate_shares::ShareGroups;

@@ -18,13 +18,13 @@ const PENDING_NOTICES_MAX: u64 = 1 << 14;
 
 /// Blocks by the ID of their first account. The blocks of a key do not overlap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct History {
+pub(crate) struct History {
     blocks: Paged<AccountId, Block>,
     totals: Totals,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     pub blocks: u64,
     pub rows: u64,
     pub bytes: u64,

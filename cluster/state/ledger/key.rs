@@ -33,28 +33,15 @@ pub struct KeyValues<'a> {
     pub others: &'a [Option<Cow<'a, str>>],
 }
 
-/// How keys are computed. It follows the cluster protocol, because all nodes must charge a caller to the same
-/// bucket.
+/// How keys are computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyScheme {
-    /// Clients of the same name share a key, and header values share slots.
-    Plain,
-    /// A client's key includes its [`ClientOrigin`].
-    ClientOrigins,
-    /// In addition, each header value has its own token bucket.
+    /// A client's key includes its [`ClientOrigin`], and each header value has its own token bucket.
     HeaderValues,
 }
 
 impl KeyScheme {
     pub const NEWEST: Self = Self::HeaderValues;
-
-    pub fn of(_protocol: u16) -> Self {
-        Self::NEWEST
-    }
-
-    pub fn has_origins(self) -> bool {
-        self >= Self::ClientOrigins
-    }
 }
 
 /// The namespace of a client's name: equal names of different origins are different clients.

@@ -34,7 +34,7 @@ impl State {
         }
         self.ledger.set_limits(limits.with_key_overrides(&of_keys));
 
-        self.copy_key_terms(&of_keys);
+        self.configure_key_accounts(&of_keys);
         self.copy_tenant_terms(ids);
     }
 
@@ -45,7 +45,7 @@ impl State {
         self.ledger.set_limits(limits);
         self.ledger.sweep(TENANT_CHANGE_SWEEP_ITEMS);
 
-        self.copy_key_terms(&overrides);
+        self.configure_key_accounts(&overrides);
     }
 
     /// The limits of the active configuration with a copy for each tenant, or `None` if they are unchanged.

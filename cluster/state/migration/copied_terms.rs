@@ -64,12 +64,12 @@ impl State {
             }
         }
 
-        self.copy_key_terms(key_overrides);
+        self.configure_key_accounts(key_overrides);
         self.accounts_mut().sweep(SWEEP_LARGE);
     }
 
     /// Copies the capped limits of API keys.
-    pub(super) fn copy_key_terms(&mut self, overrides: &[KeyOverride]) {
+    pub(crate) fn configure_key_accounts(&mut self, overrides: &[KeyOverride]) {
         for &(key, limit) in overrides {
             if self.accounts().has_quota(key.limit) {
                 self.accounts_mut().set_key_override(key, limit);

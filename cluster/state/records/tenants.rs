@@ -224,17 +224,7 @@ pub enum TenantsError {
 pub struct TenantCapacity(pub usize);
 
 impl TenantCapacity {
-    pub const LEGACY: Self = Self(250_000);
     pub const MAX: Self = Self(1_000_000);
-
-    pub fn of(_protocol: u16) -> Self {
-        Self::MAX
-    }
-
-    /// A sentence to append to an error. Empty, because no upgrade raises the limit.
-    pub fn upgrade_hint(self) -> String {
-        String::new()
-    }
 
     /// Checks that `new` further records fit into a cluster that has `used`.
     ///

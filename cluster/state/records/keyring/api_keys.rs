@@ -109,12 +109,7 @@ impl ApiKey {
 pub struct KeyCapacity(pub usize);
 
 impl KeyCapacity {
-    pub const LEGACY: Self = Self(100_000);
     pub const MAX: Self = Self(2_000_000);
-
-    pub fn of(_protocol: u16) -> Self {
-        Self::MAX
-    }
 
     /// Checks that one more key fits into a cluster that has `used` keys.
     ///

@@ -11,7 +11,7 @@ use config::ids::{IssuerName, KeyName, TeamName};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
-use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError};
+use super::{ApiKey, KeyHash, Keyring, KeyringError};
 use crate::digest::Digester;
 use crate::paged::Paged;
 
@@ -38,11 +38,6 @@ pub enum Role {
 impl Role {
     /// Lowest first.
     pub const ALL: [Self; 5] = [Self::Viewer, Self::Billing, Self::Provisioner, Self::Operator, Self::Owner];
-
-    /// Whether the nodes of a cluster with this protocol know the role.
-    pub fn exists_in(self, _protocol: u16) -> bool {
-        true
-    }
 
     fn rank(self) -> Option<usize> {
         Self::ALL.iter().position(|role| *role == self)
@@ -175,13 +170,6 @@ pub enum OperatorChange {
     Add(Operator),
     /// Does nothing if there is no such operator.
     Remove(OperatorName),
-}
-
-impl OperatorChange {
-    /// The change to propose.
-    pub fn for_protocol(self, _protocol: u16) -> KeyringChange {
-        KeyringChange::Operator(self)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

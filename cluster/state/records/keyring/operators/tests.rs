@@ -1,5 +1,6 @@
 use super::*;
 use crate::command::{Command, Outcome};
+use crate::keyring::KeyringChange;
 use crate::snapshot::PartV1;
 use crate::tests::fixture::{Cluster, through_snapshot};
 use crate::{State, codec};
