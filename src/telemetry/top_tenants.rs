@@ -44,13 +44,13 @@ pub struct Window {
     #[serde(with = "pairs")]
     pub routes: BTreeMap<Option<RouteName>, LatencyHistogram>,
     /// Keyed like `routes`. Only routes with an error have an entry.
-    #[serde(default, with = "pairs")]
+    #[serde(with = "pairs")]
     pub errors: BTreeMap<Option<RouteName>, RouteErrors>,
     /// Requests that a quota in shadow mode would have rejected, by tenant.
-    #[serde(default, with = "pairs")]
+    #[serde(with = "pairs")]
     pub shadow: BTreeMap<QuotaName, TenantCounts>,
     /// Only routes with `cache` have an entry.
-    #[serde(default, with = "pairs")]
+    #[serde(with = "pairs")]
     pub cache: BTreeMap<RouteName, CacheLookups>,
 }
 

@@ -106,7 +106,7 @@ impl PendingAuthentication {
     ) -> Result<Authenticated, Rejection> {
         let visitor = match self.identified {
             Ok(Some(_)) => VisitorLimits::default(),
-            Ok(None) | Err(_) => VisitorLimits::of(services, self.routed()),
+            Ok(None) | Err(_) => VisitorLimits::of(self.routed()),
         };
 
         match self.try_remedies(services, buffers, cookies, seen).await {

@@ -82,7 +82,8 @@ impl Bench {
     fn collect(&mut self) {
         while let Some(output) = self.lease_client.poll_output() {
             match output {
-                Output::Report(..) => unreachable!("the fake leader has no draws"),
+                // The fake leader issues no permit to draw, so requests need leases.
+                Output::Report(..) => {}
                 Output::Send { request: ask, .. } => self.asks.push(ask),
                 Output::Resolve(id, verdict) => self.verdicts.push((id, verdict)),
                 Output::WakeAt(at) => self.wake = Some(at),

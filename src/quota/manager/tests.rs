@@ -137,6 +137,7 @@ fn limits(limit: Limit) -> Arc<EffectiveLimits> {
     Arc::new(EffectiveLimits::of(limit_id(), limit))
 }
 
+/// Its burst is too small for draws, so requests need leases.
 const SMALL: Limit = Limit { tokens: 1, per_ns: 1_000_000_000, burst: 3 };
 
 fn charge() -> Charge {

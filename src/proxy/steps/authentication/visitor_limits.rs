@@ -23,7 +23,7 @@ pub(super) struct VisitorLimits {
 }
 
 impl VisitorLimits {
-    pub(super) fn of(services: &StepServices, routed: &Routed) -> Self {
+    pub(super) fn of(routed: &Routed) -> Self {
         let mut limits = Self::default();
         let Routed { received, rule, .. } = routed;
         let Some(expressions) = rule.expressions.as_deref().filter(|it| it.may_limit_visitors()) else {

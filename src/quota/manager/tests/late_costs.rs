@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// It refills too slowly for draws, so requests need leases.
 const HOURLY: Limit = Limit { tokens: 1, per_ns: 3_600_000_000_000, burst: 100 };
 
 fn late(cost: u32) -> [Charge; 1] {
