@@ -100,7 +100,6 @@ fn revocation(target: &RevocationTarget) -> String {
 /// The warning for the operator. Without `changes`, it names the credentials that may have been deleted.
 pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
     let keyring = backup.keyring();
-    let api_keys = keyring.keys();
 
     let details = match changes {
         Some([]) => {
@@ -118,7 +117,7 @@ pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
              These credentials come back even if they were deleted or rotated since:\n  \
              API keys: {}\n  operators: {}\n\
              For the exact changes, use --inspect --compare with a data directory of the old cluster.",
-            names(api_keys.map(|key| key.name.as_str()).collect()),
+            names(keyring.keys().map(|key| key.name.as_str()).collect()),
             names(keyring.operators().iter().map(|operator| operator.name.as_str()).collect()),
         ),
     };
