@@ -978,10 +978,10 @@ routes:
     let expected = [
         "3:3 error: flags.1st: found \"1st\", expected 1 to 64 of a-z, 0-9, '-', '_', '.', \
          beginning with a letter",
-        "4:29 error: flags.new_checkout.tenents: found the unknown key",
-        "5:17 error: flags.dark.percentage: found \"0%\", expected a percentage such as 10%",
-        "5:29 error: flags.dark.header: found \"X/Beta\"",
-        "5:47 error: flags.dark.tenants[0]: found \"ab \", \
+        "4:34 error: flags.new_checkout.tenents: found the unknown key",
+        "5:22 error: flags.dark.percentage: found \"0%\", expected a percentage such as 10%",
+        "5:34 error: flags.dark.header: found \"X/Beta\"",
+        "5:52 error: flags.dark.tenants[0]: found \"ab \", \
          expected 1 to 128 bytes without control characters",
         "8:70 error: routes[0].flags[0]: found \"new-checkout\", expected the name of a flag",
         "9:74 error: routes[1].flags: found `flags` together with `respond`, \

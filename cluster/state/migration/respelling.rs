@@ -234,6 +234,19 @@ routes:
     }
 
     #[test]
+    fn the_canonical_json_keeps_the_old_names_and_generated_yaml_has_the_current_ones() {
+        let configuration = gateway::parse(&spellings(EVERY_KEY)[0]).expect("it is valid").value;
+
+        let json = configuration.to_canonical_json();
+        for key in &RENAMED_KEYS {
+            // `standby` is stored as `is_standby`.
+            assert!(json.contains(&format!("{}\":", key.old)), "{}: {json}", key.old);
+        }
+        let generated = config::export::to_yaml(&configuration);
+        assert_eq!(gateway::parse(&generated).expect(&generated).value, configuration);
+    }
+
+    #[test]
     fn json_is_respelled() {
         assert_respelled(
             r#"{"upstreams":{"u":{"endpoints":"http://a","«retry_budget|retries_share»":"5%"}},"routes":[]}"#,
