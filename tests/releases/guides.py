@@ -1,4 +1,4 @@
-"""Runs the examples of a release's manual, from git history, against a new binary.
+"""Runs the examples of the previous release's manual, from git history, against a new binary.
 
 The guides and the quickstart must print what that release's pages show. Its example files, and the complete
 configurations elsewhere in its manual, must pass `check`. `quorumgate-simulation` must be beside the binary.
@@ -20,30 +20,13 @@ YAML_BLOCK = re.compile(r"^```yaml\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 TOP_LEVEL_KEY = re.compile(r"^(\w+):", re.MULTILINE)
 TIMEOUT_SECONDS = 120
 
-# Where the text output of `simulate` says more than the quickstart of 0.4.0 shows: it has the column
-# `served in fault`, and advises a second setting. The figures on that page are still compared.
-QUICKSTART_ADDITIONS = {
-    "requests        served  429": "requests  served ... 429",
-    "requests  served  429": "requests  served ... 429",
-    "400  60.7% [100%]": "400 ... 60.7% [100%]",
-    "400    100%    0": "400 ... 100%    0",
-    "Add `quorum_loss: {serve_for: 1h}`": "Add `quorum_loss: {serve_for: 1h...}`",
-}
-
 
 def extract(release: str, tree: Path) -> None:
     paths = ["README.md", "docs", "config/examples", *RUNNERS]
     archive = subprocess.run(["git", "archive", release, *paths], cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if archive.returncode:
-        sys.exit(f"Cannot read the manual of {release}. It needs the full git history, and 0.4.0 or later.")
+        sys.exit(f"Cannot read the manual of {release}. It needs the full git history.")
     subprocess.run(["tar", "-x"], cwd=tree, input=archive.stdout, check=True)
-
-
-def allow_additions(quickstart: Path) -> None:
-    text = quickstart.read_text()
-    for shown, allowed in QUICKSTART_ADDITIONS.items():
-        text = text.replace(shown, allowed)
-    quickstart.write_text(text)
 
 
 def example_files(tree: Path) -> Iterator[tuple[str, str]]:
@@ -98,14 +81,13 @@ def are_valid(binary: Path, folder: Path, what: str, configurations: dict[str, s
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, required=True)
-    parser.add_argument("--release", required=True, help="the commit of the release, such as c3ed611e")
+    parser.add_argument("--release", required=True, help="the commit of the release, such as 023b0637")
     args = parser.parse_args()
     binary = args.binary.resolve()
 
     with tempfile.TemporaryDirectory() as folder:
         tree = Path(folder)
         extract(args.release, tree)
-        allow_additions(tree / "docs/start/quickstart.md")
         create_credentials(binary, tree)
 
         results = [

@@ -1,7 +1,4 @@
-"""A cluster on loopback whose nodes can be restarted with the binary of another release.
-
-The node files and admin API routes use the names of the first release that had them, which later releases keep as aliases.
-"""
+"""A cluster on loopback whose nodes can be restarted with the binary of another release."""
 
 import dataclasses
 import http.client
@@ -24,6 +21,8 @@ from gateway import PATIENCE_S, free_ports, until
 import cluster as bench
 
 PORTS_PER_NODE = 4
+# The protocol of the previous release. Older nodes cannot share a cluster with the current version.
+PROTOCOL_MIN = 11
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,6 +38,16 @@ class Release:
         protocol = re.search(r"protocol (\d+)", version)
         return cls(binary, int(protocol[1]) if protocol else 1)
 
+    @property
+    def allows_rolling_upgrade(self) -> bool:
+        """Whether a cluster of this release can be upgraded to the current version node by node."""
+        return self.protocol >= PROTOCOL_MIN
+
+    @property
+    def config_path(self) -> str:
+        """The admin API route of the gateway configuration."""
+        return "/v1/config" if self.protocol >= 11 else "/v1/document"
+
 
 @dataclasses.dataclass(frozen=True)
 class Response:
@@ -48,7 +57,7 @@ class Response:
 
 def send(connection: http.client.HTTPConnection, method: str, path: str, headers: dict[str, str], body: str | None = None) -> Response:
     try:
-        connection.request(method, path, body, headers)
+        connection.request(method, path, None if body is None else body.encode(), headers)
         response = connection.getresponse()
         return Response(response.status, response.read().decode())
     finally:
@@ -57,6 +66,9 @@ def send(connection: http.client.HTTPConnection, method: str, path: str, headers
 
 class Node(bench.Node):
     """Unlike a benchmark's node, it writes its node file at each start, with the keys that the release knows."""
+
+    # The release that the node was last started with.
+    release: Release
 
     def __init__(self, folder: pathlib.Path, name: str, ports: list[int]) -> None:
         self.folder = folder
@@ -89,6 +101,7 @@ class Node(bench.Node):
         return file
 
     def launch(self, release: Release, peers: Iterable["Node"], snapshots: bool) -> None:
+        self.release = release
         file = self.write_file(release, peers, snapshots)
         with self.log_file.open("a") as log:
             self.process = subprocess.Popen([release.binary, "run", "--config", file], cwd=self.folder, stdout=log, stderr=log)
@@ -124,9 +137,9 @@ class Node(bench.Node):
 
 
 class Cluster:
-    def __init__(self, folder: pathlib.Path, size: int, release: Release) -> None:
+    def __init__(self, folder: pathlib.Path, size: int, release: Release, node_type: type[Node] = Node) -> None:
         ports = free_ports(PORTS_PER_NODE * size)
-        self.nodes = [Node(folder, f"node-{number}", ports[number::size]) for number in range(size)]
+        self.nodes = [node_type(folder, f"node-{number}", ports[number::size]) for number in range(size)]
         self.secret = secrets.token_hex(32).encode()
         self.created_s = int(time.time())
         (folder / "dev.secret").write_bytes(self.secret)
@@ -169,6 +182,12 @@ class Cluster:
             )
 
         until("a ready cluster", is_ready, every_s=0.25)
+
+    def wait_for_protocol(self, protocol: int) -> None:
+        def has_switched() -> bool:
+            return all(node.call("GET", "/v1/rollout")["protocol"] == protocol for node in self.nodes)
+
+        until(f"the switch to protocol {protocol}", has_switched)
 
     def wait_for_returned_leases(self) -> None:
         """The tokens in a node's leases count as spent if the node is killed."""

@@ -233,7 +233,7 @@ class PlanUpgrade:
 
     def apply(self, plans: dict[str, Plan]) -> None:
         configuration = CONFIGURATION.replace("@PLANS@", json.dumps({name: plan.to_json() for name, plan in plans.items()}))
-        self.retry("POST", "/v1/document", configuration.replace("@SECRET@", str(self.cluster.nodes[0].folder / "dev.secret")))
+        self.retry("POST", "/v1/config", configuration.replace("@SECRET@", str(self.cluster.nodes[0].folder / "dev.secret")))
         self.cluster.wait_until_ready()
 
     def upgrade(self) -> None:

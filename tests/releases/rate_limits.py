@@ -104,13 +104,9 @@ class UpgradeUnderLoad:
         self.is_done = False
 
     def bootstrap(self) -> None:
-        self.cluster.launch(self.old)
-        for node in self.cluster.nodes:
-            until(f"the admin listener of {node.name}", node.metrics)
-        retry = Records(self.cluster, self.old.protocol, upstream=0).retry
-        retry("POST", "/v1/cluster/init")
-        retry("POST", "/v1/document", configuration(self.quotas))
-        self.cluster.wait_until_ready()
+        records = Records(self.cluster, self.old.protocol, upstream=0)
+        records.bootstrap(self.old)
+        records.apply_text(configuration(self.quotas))
 
     def run(self, phase_s: float) -> list[Exchange]:
         with contextlib.closing(Client()) as client, concurrent.futures.ThreadPoolExecutor(1) as pool:

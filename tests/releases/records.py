@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from nodes import Cluster, bench, until
+from nodes import Cluster, Node, Release, bench, until
 
 Check = Callable[[], None]
 
@@ -91,11 +91,20 @@ class Records:
         self.versions: dict[int, str] = {}
 
     def apply(self, protocol: int, version: str, query: str = "") -> None:
-        """Also waits for the switch to `protocol`, before which the cluster rejects the configuration."""
-        text = configuration(protocol, self.upstream, version)
-        revision = self.retry("POST", f"/v1/document{query}", text)["revision"]
+        revision = self.apply_text(configuration(protocol, self.upstream, version), query)
         self.versions[revision] = version
+
+    def apply_text(self, text: str, query: str = "") -> int:
+        """Returns the new revision once every node serves it."""
+        revision: int = self.retry("POST", self.cluster.nodes[0].release.config_path + query, text)["revision"]
         self.cluster.wait_until_ready()
+        return revision
+
+    def bootstrap(self, release: Release, snapshots: bool = False) -> None:
+        self.cluster.launch(release, snapshots=snapshots)
+        for node in self.cluster.nodes:
+            until(f"the admin listener of {node.name}", node.metrics)
+        self.retry("POST", "/v1/cluster/init")
 
     def retry(self, method: str, path: str, body: str | dict[str, Any] | None = None) -> Any:
         """Repeats an admin call until it succeeds. A timeout reports the last error."""
@@ -134,6 +143,19 @@ class Records:
             self.checks.append(self.record_lists())
         self.checks.append(self.record_cluster())
         self.cluster.wait_for_returned_leases()
+
+    def force_snapshots(self) -> None:
+        """Fills the log until every node has a snapshot with all earlier writes."""
+        self.cluster.wait_for_returned_leases()
+        # The first snapshot to appear may have been started before the last write.
+        for _ in range(2):
+            before = {node: node.snapshot_written_ns() for node in self.cluster.nodes}
+
+            def fill_log(before: dict[Node, int | None] = before) -> bool:
+                self.statuses("/bucket", next(self.tenants), 1)
+                return all(node.snapshot_written_ns() != written_ns for node, written_ns in before.items())
+
+            until("a snapshot on every node", fill_log)
 
     def verify(self) -> None:
         for check in self.checks:

@@ -5,14 +5,18 @@
 The old release writes every kind of state twice: into a snapshot, and into the Raft log after it. The new version must serve that state,
 carry it through a snapshot of its own to a node with an empty disk, and accept changes. For upgrades under load, see rate_limits.py and
 `demo --upgrade-from`.
+
+Only the previous release allows a rolling upgrade. From an older one, it must halt at its first node, which can then be downgraded.
 """
 
 import argparse
 import contextlib
 import dataclasses
+import errno
 import pathlib
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -23,8 +27,8 @@ import urllib.request
 from nodes import PATIENCE_S, Cluster, Node, Release, free_ports, until
 from records import Records, expect
 
-# Nodes of protocol 1 cannot share a cluster with later ones.
-ROLLING_SINCE_PROTOCOL = 2
+# What a node advises when its peers are too old for a rolling upgrade.
+UPGRADE_PATHS = ["stop all nodes and upgrade them together", "first upgrade every node to 0.6.0"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -34,6 +38,13 @@ class Scenario:
     stop: signal.Signals | None
     # Whether the old release writes a snapshot.
     snapshot: bool = True
+    # Whether a rolling upgrade is tried first, although the old release does not allow one.
+    halts: bool = False
+
+    def applies_to(self, old: Release) -> bool:
+        if self.halts:
+            return not old.allows_rolling_upgrade
+        return self.stop is not None or old.allows_rolling_upgrade
 
 
 SCENARIOS = {
@@ -45,6 +56,7 @@ SCENARIOS = {
     "kill-three-without-snapshot": Scenario(3, signal.SIGKILL, snapshot=False),
     "rolling": Scenario(3, None),
     "rolling-without-snapshot": Scenario(3, None, snapshot=False),
+    "halted-rolling": Scenario(3, signal.SIGTERM, halts=True),
 }
 
 
@@ -57,11 +69,14 @@ class Upgrade:
 
     def run(self, scenario: Scenario) -> None:
         self.populate(scenario.snapshot)
+        if scenario.halts:
+            self.try_rolling_upgrade()
         if scenario.stop:
             self.cluster.stop(scenario.stop)
             self.cluster.start(self.new)
         else:
             self.upgrade_node_by_node()
+        self.cluster.wait_for_protocol(self.new.protocol)
         self.records.verify()
         self.restart_from_new_snapshots()
         self.records.verify()
@@ -72,31 +87,15 @@ class Upgrade:
         self.change_configuration()
 
     def populate(self, snapshot: bool) -> None:
-        self.cluster.launch(self.old, snapshots=snapshot)
-        for node in self.cluster.nodes:
-            until(f"the admin listener of {node.name}", node.metrics)
-        self.records.retry("POST", "/v1/cluster/init")
+        self.records.bootstrap(self.old, snapshot)
         self.records.apply(1, "initial")
         if snapshot:
             self.records.write("snapshot")
-            self.force_snapshots()
+            self.records.force_snapshots()
             self.cluster.stop()
             self.cluster.start(self.old)
         self.records.write("log")
         self.records.finish()
-
-    def force_snapshots(self) -> None:
-        """Fills the log until every node has a snapshot with all earlier writes."""
-        self.cluster.wait_for_returned_leases()
-        # The first snapshot to appear may have been started before the last write.
-        for _ in range(2):
-            before = {node: node.snapshot_written_ns() for node in self.cluster.nodes}
-
-            def fill_log(before: dict[Node, int | None] = before) -> bool:
-                self.records.statuses("/bucket", next(self.records.tenants), 1)
-                return all(node.snapshot_written_ns() != written_ns for node, written_ns in before.items())
-
-            until("a snapshot on every node", fill_log)
 
     def replace(self, release: Release, *nodes: Node) -> None:
         for node in nodes:
@@ -112,21 +111,44 @@ class Upgrade:
         self.records.verify()
         self.replace(self.new, third)
 
+    def try_rolling_upgrade(self) -> None:
+        first, *others = self.cluster.leader_first()
+        self.cluster.stop(nodes=[first])
+        # If the node were to write a snapshot, the old release could not read it.
+        self.cluster.launch(self.new, [first], snapshots=True)
+
+        def explains_halt() -> bool:
+            lines = first.log_file.read_text().splitlines()
+            return any(all(text in line for text in ["serves no requests", *UPGRADE_PATHS]) for line in lines)
+
+        until(f"both ways to upgrade in the log of {first.name}", explains_halt)
+        expect(f"whether {first.name} is ready", first.status()["health"]["status"] == "ready", False)
+        with socket.socket() as client:
+            expect(f"the client port of {first.name}", client.connect_ex(("127.0.0.1", first.http)), errno.ECONNREFUSED)
+
+        # A new tenant's first request needs a log entry, so the others still have a quorum.
+        for node in others:
+            response = node.request("/bucket", self.cluster.authorization(next(self.records.tenants)))
+            expect(f"a request to {node.name}", response.status, 200)
+
+        self.replace(self.old, first)
+        self.records.verify()
+
     def restart_from_new_snapshots(self) -> None:
         self.cluster.stop()
         self.cluster.start(self.new, snapshots=True)
-        self.force_snapshots()
+        self.records.force_snapshots()
         self.cluster.stop(signal.SIGKILL)
         if len(self.cluster.nodes) > 1:
             shutil.rmtree(self.cluster.nodes[-1].data)
         self.cluster.start(self.new)
 
     def change_configuration(self) -> None:
-        """Applies a configuration that needs the newest protocol, and rolls back to the old release's last revision."""
+        """Applies a configuration, and rolls back to the old release's last revision."""
         revision, version = max(self.records.versions.items())
         self.records.apply(self.new.protocol, "upgraded")
         self.expect_version("upgraded")
-        self.records.admin("POST", f"/v1/document/rollback?revision={revision}")
+        self.records.admin("POST", f"/v1/config/rollback?revision={revision}")
         self.cluster.wait_until_ready()
         self.expect_version(version)
 
@@ -156,7 +178,7 @@ def main() -> int:
     parser.add_argument("--new", required=True, type=Release.of, metavar="BINARY")
     parser.add_argument("--only", nargs="+", choices=SCENARIOS, metavar="SCENARIO", help=", ".join(SCENARIOS))
     options = parser.parse_args()
-    supported = [name for name, scenario in SCENARIOS.items() if scenario.stop or options.old.protocol >= ROLLING_SINCE_PROTOCOL]
+    supported = [name for name, scenario in SCENARIOS.items() if scenario.applies_to(options.old)]
     names = options.only or supported
     if unsupported := [name for name in names if name not in supported]:
         parser.error(f"a release of protocol {options.old.protocol} does not support {', '.join(unsupported)}")

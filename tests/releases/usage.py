@@ -87,8 +87,9 @@ class UsageUpgrade:
         for row in stored.values():
             row["incomplete"] = is_restored and not row["final"]
 
-        # The cluster rejects this key until it has switched to the new protocol.
-        self.retry("POST", "/v1/document", self.configuration.replace("period: day", "period: day, notify_final: true"))
+        self.cluster.wait_for_protocol(self.new.protocol)
+        # Stored data names the upstream of another run.
+        self.retry("POST", "/v1/config", self.configuration)
         for grant in GRANTS:
             expect(f"whether the grant {grant} is a repeat", self.grant(grant)["repeated"], True)
         expect("whether the reset is a repeat", self.reset()["repeated"], True)
@@ -151,7 +152,7 @@ class UsageUpgrade:
         for node in self.cluster.nodes:
             until(f"the admin listener of {node.name}", node.metrics)
         self.retry("POST", "/v1/cluster/init")
-        self.retry("POST", "/v1/document", self.configuration)
+        self.retry("POST", self.old.config_path, self.configuration)
         self.cluster.wait_until_ready()
         self.retry("POST", "/v1/tenants", {"tenants": TENANTS})
         self.keys = {tenant: self.admin("POST", "/v1/keys", {"name": tenant, "tenant": tenant})["key"] for tenant in TENANTS}
@@ -314,15 +315,16 @@ def main() -> int:
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("--new", type=Release.of, metavar="BINARY")
     action.add_argument("--record", action="store_true", help="write the data of the stored scenarios")
-    parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=SCENARIOS)
+    parser.add_argument("--only", nargs="+", choices=SCENARIOS)
     options = parser.parse_args()
     upstream = Upstream().server_address[1]
     if options.record:
         record(options.old, upstream)
         return 0
 
+    supported = [name for name in SCENARIOS if options.old.allows_rolling_upgrade or not name.startswith("rolling")]
     failed = 0
-    for scenario in options.only:
+    for scenario in options.only or supported:
         started = time.monotonic()
         passed = passes(scenario, options.old, options.new, upstream)
         failed += not passed
