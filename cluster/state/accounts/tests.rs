@@ -309,7 +309,12 @@ fn adjustments_are_idempotent_and_never_change_the_bill() {
 
     ledger.skip_to(START + 35 * DAY);
     assert_eq!(ledger.adjust("b", "q", "acme", Grant(5)).map(|it| it.is_repeat), Ok(true));
+
+    // Beyond 35 days, the IDs are kept for as long as the period that they belong to.
     ledger.advance(START + 35 * DAY + 1);
+    assert_eq!(ledger.accounts().adjustment_capacity().used, 2);
+    ledger.skip_to(FEBRUARY + 28 * DAY);
+    ledger.advance(FEBRUARY + 28 * DAY + 1);
     assert_eq!(ledger.accounts().adjustment_capacity().used, 0);
 }
 

@@ -147,9 +147,8 @@ fn leased_tokens_are_debt_after_a_lowering_until_returned_or_covered_by_a_raise(
 #[test]
 fn a_removed_quota_comes_back_as_if_it_had_stayed() {
     // given 20 of 30 spent by one tenant, and 200 of 300 by one with its own limit
-    let with_own = |own| document(monthly(30), &[("paid", monthly(own))]);
     let mut rig = Rig::new(monthly(30));
-    rig.apply(0, &with_own(300));
+    rig.cluster.tenants(0, set("paid", monthly(300))).expect("a valid record");
     rig.spend(0, "a", 20);
     rig.spend(0, "paid", 200);
     // when the quota is absent for two days, and the node restarts from a snapshot meanwhile
@@ -157,9 +156,29 @@ fn a_removed_quota_comes_back_as_if_it_had_stayed() {
     assert_eq!(rig.cluster.state.shadow(key_of("a"), ClusterTime(0)), None);
     rig.cluster.sweep(DAY, 3);
     rig.cluster.state = through_snapshot(&rig.cluster.state);
-    rig.apply(2 * DAY, &with_own(400));
+    rig.set_limit(2 * DAY, monthly(40));
     // then they have two days of refill, and the difference to the last limit
-    assert_eq!(["a", "paid", "new"].map(|tenant| rig.left(2 * DAY, tenant)), [12, 220, 30]);
+    assert_eq!(["a", "paid", "new"].map(|tenant| rig.left(2 * DAY, tenant)), [22, 120, 40]);
+}
+
+#[test]
+fn a_removed_quota_keeps_the_own_limits_that_the_configuration_has_lost_with_it() {
+    assert_eq!(levels_after_a_rollback(Cluster::bootstrapped()), [220, 400]);
+}
+
+/// Two entries of the configuration have a limit of 300, of which the first has spent 200. Returns their levels
+/// when the quota returns after two days, with limits of 400.
+pub(super) fn levels_after_a_rollback(cluster: Cluster) -> [i64; 2] {
+    let with_own = |own| document(monthly(30), &[("paid", monthly(own)), ("idle", monthly(own))]);
+    let mut rig = Rig::configured(cluster, monthly(30));
+    rig.apply(0, &with_own(300));
+    rig.spend(0, "paid", 200);
+
+    rig.remove_quota(0);
+    rig.cluster.sweep(DAY, 3);
+    rig.cluster.state = through_snapshot(&rig.cluster.state);
+    rig.apply(2 * DAY, &with_own(400));
+    ["paid", "idle"].map(|tenant| rig.left(2 * DAY, tenant))
 }
 
 #[test]
@@ -246,14 +265,18 @@ proptest! {
         let mut rig = Rig::new(sized(10));
         let mut perfect = PerfectBucket::full(sized(10), 0);
         let mut burst = 10;
-        let mut configured = Some(10);
+        let mut is_active = true;
+        let mut default = 10;
+        let mut in_entry = None;
         let mut recorded = None;
+        // The limit that the tenant's entry had when the quota was removed, if it was effective.
+        let mut kept = None;
         let mut now = 0;
 
         for step in steps {
             match step {
                 Step::WaitSeconds(seconds) => now += seconds * S,
-                Step::Spend(tokens) if configured.is_some() => {
+                Step::Spend(tokens) if is_active => {
                     rig.session = rig.cluster.session(1);
                     let spent = rig.spend(now, "a", tokens);
                     perfect.spend(now, spent);
@@ -262,7 +285,10 @@ proptest! {
                 Step::Configure(all, own) => {
                     let tenants: Vec<_> = own.iter().map(|own| ("a", sized(*own))).collect();
                     rig.apply(now, &document(sized(all), &tenants));
-                    configured = Some(own.unwrap_or(all));
+                    is_active = true;
+                    default = all;
+                    in_entry = own;
+                    kept = None;
                 }
                 Step::Record(own) => {
                     let remove = || TenantsChange::Remove(vec![TenantId::parse("a").expect("a tenant")]);
@@ -272,21 +298,28 @@ proptest! {
                 }
                 Step::RemoveQuota => {
                     rig.remove_quota(now);
-                    configured = None;
+                    if is_active && recorded.is_none() {
+                        kept = in_entry;
+                    }
+                    is_active = false;
+                    in_entry = None;
                 }
                 Step::Sweep => rig.cluster.sweep(now, 1),
                 Step::Snapshot => rig.cluster.state = through_snapshot(&rig.cluster.state),
             }
             rig.cluster.apply(stamped(now));
 
-            let Some(new) = configured.map(|configured| recorded.unwrap_or(configured)) else { continue };
+            // The bucket follows the record even while the quota is removed.
+            let new = kept.or(recorded).or(in_entry).unwrap_or(default);
             let difference = (i128::from(new) - i128::from(burst)) * MILLION;
             let left = perfect.left(now);
             perfect.adjust(now, difference.max(-left));
             perfect.change(now, sized(new), new);
             burst = new;
 
-            prop_assert_eq!(i128::from(rig.left(now, "a")), perfect.left(now) / MILLION);
+            if is_active {
+                prop_assert_eq!(i128::from(rig.left(now, "a")), perfect.left(now) / MILLION);
+            }
         }
     }
 }

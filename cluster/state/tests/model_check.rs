@@ -411,7 +411,7 @@ fn two_entries_in_flight_for_one_key_never_admit_too_much() {
 #[test]
 fn a_lowering_and_a_raise_admit_no_more_than_the_difference_and_what_was_lent() {
     let over_time = Bounds { batches: 2, ticks: 3, ..CHANGING };
-    assert_eq!([search(&CHANGING, true), search(&over_time, true)], [Ok(5_619), Ok(50_979)]);
+    assert_eq!([search(&CHANGING, true), search(&over_time, true)], [Ok(5_619), Ok(51_178)]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use config::quota::Limit;
 use super::apply::{central, history_after_key_refreshes};
 use super::draws::level_when_a_share_expires_after_a_downgrade;
 use super::fixture::*;
-use super::limit_changes::{Rig, monthly};
+use super::limit_changes::{Rig, levels_after_a_rollback, monthly};
 use super::{draws, rate_shares};
 use crate::command::Command;
 use crate::ids::ClusterTime;
@@ -223,4 +223,11 @@ fn the_tokens_of_the_allowances_refill_from_the_first_stamp_after_the_switch() {
     assert_eq!((rig.level(key), rig.draw_limit(key)), (57, 5));
     rig.run_until(13 * S, &[0, 1, 2]);
     assert_eq!(rig.level(key), 60);
+}
+
+/// Nodes of two releases must reach the same state, so protocol 11 keeps this defect.
+#[test]
+fn in_protocol_11_a_removed_quota_loses_the_own_limits_of_the_configuration() {
+    // The limit falls to 30, so only 30 stay spent, of which 2 are refilled.
+    assert_eq!(levels_after_a_rollback(Cluster::with_protocol(PROTOCOL_11)), [372, 400]);
 }

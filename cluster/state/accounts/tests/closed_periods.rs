@@ -46,6 +46,29 @@ fn a_node_that_learns_of_the_closure_late_bills_under_the_old_terms_and_gets_no_
 }
 
 #[test]
+fn a_late_first_report_is_billed_under_the_closed_plan_after_any_number_of_other_reports() {
+    for other_reports in 0..4 {
+        let row = late_first_row(selling(MONTHLY), other_reports);
+        assert_eq!(
+            (row.used, row.overage, row.limit),
+            (1000, 1, Some(5000)),
+            "after {other_reports} reports"
+        );
+    }
+}
+
+/// The row of 1,001 units on the plan `pro`, which are reported after a closure that moves the tenant to `free`.
+pub(super) fn late_first_row(mut ledger: Ledger, other_reports: usize) -> UsageRow {
+    ledger.set("plan: pro");
+    let late = ledger.item("acme", 1001);
+    close(&mut ledger, "a", "plan: free");
+
+    (0..other_reports).for_each(|_| ledger.report(0, Vec::new()));
+    ledger.report(0, vec![late.clone()]);
+    ledger.stored(late.account).expect("it is booked")
+}
+
+#[test]
 fn a_repeated_id_closes_nothing_and_restores_no_settings() {
     let mut ledger = selling(MONTHLY);
     close(&mut ledger, "a", "plan: pro");

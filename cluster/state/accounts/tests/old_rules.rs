@@ -4,6 +4,7 @@
 mod same_bills;
 
 use super::bills::is_final_with_a_place_in_the_queue;
+use super::closed_periods::late_first_row;
 use super::grants::CREDIT;
 use super::history::hourly;
 use super::references::{PER_CLIENT, create_keys_with_limits, keys_without_their_limit};
@@ -139,6 +140,13 @@ fn from_protocol_9_a_late_first_report_is_billed_under_the_copied_limit_of_its_a
 fn before_protocol_9_a_place_in_the_queue_keeps_its_bill_open() {
     let is_final = |protocol| is_final_with_a_place_in_the_queue(registered(protocol, MONTHLY));
     assert_eq!([PROTOCOL_6, PROTOCOL_9].map(is_final), [false, true]);
+}
+
+/// Nodes of two releases must reach the same state, so protocol 11 keeps this defect.
+#[test]
+fn protocol_11_can_bill_a_late_first_report_under_the_plan_after_a_closure() {
+    let limit = |other_reports| late_first_row(with_plans(PROTOCOL_11, MONTHLY), other_reports).limit;
+    assert_eq!([0, 3].map(limit), [Some(5000), Some(10)]);
 }
 
 #[test]

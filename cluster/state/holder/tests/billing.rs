@@ -50,7 +50,9 @@ fn a_dead_node_does_not_keep_a_customer_from_its_credit() {
         rig.run(if call < 390 { 5 } else { 1_000 });
     }
     rig.run(3_000);
-    assert_eq!((rig.admitted(), used(&rig)), (420, [399, 21]));
+
+    // The month pays first, also the unit that is set aside for the dead node.
+    assert_eq!((rig.admitted(), used(&rig)), (420, [400, 20]));
 }
 
 #[test]

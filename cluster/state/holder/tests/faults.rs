@@ -7,6 +7,9 @@ use crate::accounts::AdjustmentKind;
 const SEEDS: u64 = 4;
 /// Calendar minutes are shortened, so that a run has several periods.
 const MINUTE_MS: u64 = 15_000;
+const TINY: u64 = 7;
+/// It backs the quota `tiny`.
+const CREDIT: u64 = 9_000;
 
 pub(super) fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("ACCOUNT_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"))
@@ -14,10 +17,10 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 
 fn quotas(main_limit: u64) -> String {
     format!(
-        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50, notify_at: [100%], \
+        "tiny: {{key: tenant, limit: {TINY}, period: minute, keep_periods: 50, notify_at: [100%], \
          overflow: credit}},
          main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
-         credit: {{key: tenant, limit: 9000, period: never}},
+         credit: {{key: tenant, limit: {CREDIT}, period: never, on_crash: deduct}},
          queued: {{key: tenant, limit: 1000, period: minute, keep_periods: 50, wait: 12s}},
          window: {{key: [tenant, address], limit: 20, period: minute}},
          slots: {{key: tenant, concurrent: 3}}"
@@ -78,6 +81,19 @@ fn inject_fault(rig: &mut Rig, main_limit: u64) {
     }
 }
 
+/// Asserts that a tenant's credit covers its own requests, and all that `tiny` has admitted beyond its limit.
+fn check_credit(rig: &Rig, tenant: &str) {
+    let exposure_beyond = |quota: &str, limit: u64| -> u64 {
+        let key = rig.ledger.key(quota, tenant);
+        let periods = rig.truth.iter().filter(|(id, _)| id.key == key);
+        periods.map(|(_, truth)| truth.exposure.saturating_sub(limit)).sum()
+    };
+
+    let exposure = exposure_beyond("credit", 0) + exposure_beyond("tiny", TINY);
+    let row = rig.ledger.row("credit", tenant);
+    assert!(exposure <= CREDIT + row.granted, "{exposure} were admitted: {row:?}");
+}
+
 fn run(seed: u64) {
     let nodes = if seed.is_multiple_of(3) { 5 } else { 3 };
     // 100 per node is the smallest limit with which every node has a base draw, and one more crashed holder
@@ -99,6 +115,7 @@ fn run(seed: u64) {
         rig.run(pause_ms);
         if step % 50 == 0 {
             rig.check_rows();
+            check_credit(&rig, "a");
         }
     }
 
@@ -114,7 +131,7 @@ fn run(seed: u64) {
     for (id, truth) in rig.truth.iter().filter(|(id, _)| id.key.limit != window) {
         let row = rig.ledger.accounts().usage_of(*id).expect("the quota exists");
         let unreported = rig.unreported.get(id).copied().unwrap_or(0);
-        assert!(row.used + unreported >= truth.cost, "{row:?} {truth:?}");
+        assert!(row.used + row.paid_by_credit + unreported >= truth.cost, "{row:?} {truth:?}");
         assert_eq!((row.reserved, row.is_final), (0, id.period.end().is_some()), "{row:?}");
     }
     assert_eq!(rig.ledger.row("slots", "a").remaining, Some(3));

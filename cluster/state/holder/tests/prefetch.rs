@@ -20,10 +20,6 @@ fn with_overflow(month: &str, credit: &str) -> String {
 fn granted(quotas: &str, quota: &str, amount: u64) -> Rig {
     let mut rig = Rig::new(0, 3, quotas);
     rig.ledger.adjust("order", quota, "acme", AdjustmentKind::Grant(amount)).expect("a new ID");
-    // A month admits more than its limit while its credit backs it.
-    if quota == "credit" {
-        rig.extra_capacity = amount;
-    }
     rig.run(600);
     rig
 }

@@ -130,7 +130,7 @@ pub struct Rig {
     pub bounds: Bounds,
     /// If set, requests lose what they do not use, and this share of the loss is waived.
     pub waived_percent: Option<u64>,
-    /// By how much credit or forgiveness may let an account exceed its limit. The test checks the bound.
+    /// By how much forgiveness may let an account exceed its limit. The test checks the bound.
     pub extra_capacity: u64,
     pub truth: BTreeMap<AccountId, Truth>,
     pub denials: BTreeMap<RejectionReason, u64>,
@@ -378,6 +378,7 @@ impl Rig {
             // What credit has paid does not count against the limit.
             let row = self.ledger.accounts().usage_of(id);
             let granted = row.map_or(0, |row| row.granted + row.paid_by_credit);
+            let backing = self.credit_behind(name, &call.tenant, id.key);
             let truth = self.truth.entry(id).or_default();
             truth.exposure += ticket.amount();
             if self.ledger.quota(name).has_overdraft() {
@@ -385,7 +386,7 @@ impl Rig {
             }
 
             assert!(
-                truth.exposure <= limit + granted + self.extra_capacity + truth.overdraft_max,
+                truth.exposure <= limit + granted + backing + self.extra_capacity + truth.overdraft_max,
                 "{name} admitted too much at {} ms: {truth:?}",
                 self.now_ms
             );
@@ -398,6 +399,17 @@ impl Rig {
         self.schedule(call.lasts_ms, Event::Finish(node, request));
         let process = self.nodes[node].process.as_mut().expect("it has just admitted");
         process.running.insert(request, (tickets, call));
+    }
+
+    /// The most that credit can pledge to `key`, to which a charge of the quota `name` was admitted.
+    fn credit_behind(&self, name: &str, tenant: &str, key: Key) -> u64 {
+        let Some(credit) = &self.ledger.quota(name).overflow else { return 0 };
+        if key != self.ledger.key(name, tenant) {
+            return 0;
+        }
+
+        let row = self.ledger.row(credit.as_str(), tenant);
+        row.limit.expect("the credit has a limit") + row.granted
     }
 
     pub fn slots_in_use(&self, key: Key) -> u64 {

@@ -200,10 +200,11 @@ fn a_stop_without_a_quorum_loses_nothing_even_if_it_needs_several_reports() {
 
 #[test]
 fn a_slow_replica_does_not_blame_a_tenant_that_is_far_below_its_limit() {
-    // given a replica that takes 2 s to show each report, one of which is pending
+    // given a replica that takes 2 s to show each report, and a pending report of the same account
     let mut rig = Rig::new(0, 3, "q: {key: tenant, concurrent: 50}");
     rig.nodes[0].lags_until = rig.now_ms + 2_000;
-    rig.call(0, Call::new("earlier", "q"));
+    rig.call(0, slot_call(60_000));
+    rig.run(10);
     rig.call(0, slot_call(1));
     while rig.admitted() == 0 {
         rig.run(1);
