@@ -379,14 +379,14 @@ const CHANGING: Bounds =
 #[test]
 fn one_gateway_with_lost_and_late_batches_and_a_leader_change_never_admits_too_much() {
     let bounds = Bounds { duplicates: 0, ..ONE_GATEWAY };
-    assert_eq!(search(&bounds, true), Ok(35_252));
+    assert_eq!(search(&bounds, true), Ok(35_318));
     // The search order makes no difference.
-    assert_eq!(search(&bounds, false), Ok(35_252));
+    assert_eq!(search(&bounds, false), Ok(35_318));
 }
 
 #[test]
 fn one_gateway_with_lost_late_and_duplicated_batches_never_admits_too_much() {
-    assert_eq!(search(&Bounds { leader_changes: 0, ..ONE_GATEWAY }, true), Ok(51_768));
+    assert_eq!(search(&Bounds { leader_changes: 0, ..ONE_GATEWAY }, true), Ok(51_994));
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn two_gateways_and_a_leader_change_never_admit_too_much() {
 fn two_entries_in_flight_for_one_key_never_admit_too_much() {
     let one = Bounds { entries_in_flight: 2, duplicates: 0, ..ONE_GATEWAY };
     let two = Bounds { gateways: 2, batches: 1, burst: 1, ..one };
-    assert_eq!([search(&one, true), search(&two, true)], [Ok(36_792), Ok(52_675)]);
+    assert_eq!([search(&one, true), search(&two, true)], [Ok(36_858), Ok(52_675)]);
 }
 
 #[test]

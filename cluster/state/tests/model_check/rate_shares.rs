@@ -243,18 +243,18 @@ const THREE_BATCHES: Bounds = Bounds { batches: 3, ticks: 3, leader_changes: 0, 
 
 #[test]
 fn a_share_with_lost_late_and_duplicated_batches_never_admits_too_much() {
-    assert_eq!(search(&THREE_BATCHES), Ok(59_491));
+    assert_eq!(search(&THREE_BATCHES), Ok(75_631));
 }
 
 #[test]
 fn a_share_across_a_leader_change_never_admits_too_much() {
-    assert_eq!(search(&Bounds { batches: 2, ticks: 4, leader_changes: 1, raise: None }), Ok(71_030));
+    assert_eq!(search(&Bounds { batches: 2, ticks: 4, leader_changes: 1, raise: None }), Ok(86_642));
 }
 
 #[test]
 fn a_share_of_an_older_limit_never_admits_too_much() {
     let raise = Some(Limit { tokens: 192, per_ns: 3, burst: 128 });
-    assert_eq!(search(&Bounds { batches: 2, raise, ..THREE_BATCHES }), Ok(80_156));
+    assert_eq!(search(&Bounds { batches: 2, raise, ..THREE_BATCHES }), Ok(113_088));
 }
 
 #[test]
