@@ -159,13 +159,14 @@ fn comparisons_with_old_protocols_are_found() {
 /// instead, so that old log entries keep their meaning.
 #[test]
 fn old_rules_do_not_spread() {
-    const BRANCHES: usize = 51;
+    const BRANCHES: usize = 48;
 
     let mut found = Vec::new();
     for (path, text) in sources("cluster/state") {
         if !path.starts_with(MIGRATION) {
             let code: String = production(&path, &text).lines().map(without_comment).collect();
-            found.extend(code.matches(".before_").map(|_| path.clone()));
+            let code = code.replace(' ', "").replace("()", "");
+            found.extend(code.matches("old_rules.before_").map(|_| path.clone()));
         }
     }
     assert_eq!(found.len(), BRANCHES, "the number may only fall: {found:#?}");
