@@ -4,7 +4,7 @@ for: 38.367s
 calm: 15.000s
 nodes: 3
 faults:
-  - at 3.000s edition
+  - at 3.000s revision
   - at 9.187s kill node-1 for 14.180s
 gateway:
   - |

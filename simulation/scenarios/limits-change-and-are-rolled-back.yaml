@@ -9,11 +9,11 @@ traffic:
   - {route: api, tenant: acme, rate: 4/s, spread: in turn}
   - {route: api, tenant: globex, rate: 2/s, spread: in turn}
 faults:
-  - at 2s edition
-  - at 8s edition
-  - at 19s edition
-  - at 24s edition
-  - at 34s edition
+  - at 2s revision
+  - at 8s revision
+  - at 19s revision
+  - at 24s revision
+  - at 34s revision
 gateway:
   - |
     # All tenants have the default limit.

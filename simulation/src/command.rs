@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use gateway_io::{print, say};
 
@@ -142,7 +141,7 @@ struct PlanArgs {
     #[arg(long, value_name = "FILE")]
     gateway: Vec<PathBuf>,
     /// A simulation plan: faults, clients or a complete run. Anything omitted is generated from the seed.
-    #[arg(long, alias = "weather", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
     /// An expectations file, which overrides the plan's expectations.
     #[arg(long, value_name = "FILE")]
@@ -158,23 +157,14 @@ struct PlanArgs {
     #[arg(long)]
     workload: Option<Workload>,
     /// Inject only this kind of fault. May be repeated.
-    #[arg(long, value_name = "KIND", value_parser = fault_kind())]
+    #[arg(long, value_name = "KIND", value_parser = faults::NAMES)]
     only: Vec<String>,
     /// Do not inject this kind of fault. May be repeated.
-    #[arg(long, value_name = "KIND", value_parser = fault_kind())]
+    #[arg(long, value_name = "KIND", value_parser = faults::NAMES)]
     without: Vec<String>,
     /// Inject no faults.
     #[arg(long)]
     calm: bool,
-}
-
-/// Parses the name of a fault kind, or its released alias.
-fn fault_kind() -> impl TypedValueParser<Value = String> {
-    let value = |name: &'static str| {
-        let aliases = faults::ALIASES.into_iter().filter(|(_, current)| *current == name);
-        PossibleValue::new(name).aliases(aliases.map(|(alias, _)| alias))
-    };
-    PossibleValuesParser::new(faults::NAMES.map(value)).map(|name| faults::current_name(&name).to_owned())
 }
 
 #[derive(Clone, Debug, Args)]
@@ -408,7 +398,7 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
         return Ok(());
     }
     let Some(broken) = broken else { return Ok(()) };
-    say!("VIOLATION at {} ms: {}: {}", broken.at_ms, broken.promise, broken.how);
+    say!("VIOLATION at {} ms: {}: {}", broken.at_ms, broken.invariant, broken.how);
     say!("{}", sources());
     for line in &broken.last {
         say!("  {line}");

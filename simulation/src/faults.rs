@@ -17,8 +17,8 @@ pub use accounts::{many_adjustments, with_accounts};
 pub use billing::with_billing;
 pub use draw::{for_any_workload, with_rate_limits, with_varied_rate_limits};
 pub use kind::{
-    ALIASES, CaFault, Fault, FaultKind, LostPages, NAMES, NonVoterFault, ProviderFault, TenantChange,
-    Unsynced, UpstreamFault, WhichNode, current_name,
+    CaFault, Fault, FaultKind, LostPages, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced,
+    UpstreamFault, WhichNode,
 };
 pub use minority::with_minority;
 pub use non_voters::{with_few_non_voters, with_non_voters};

@@ -70,5 +70,5 @@ mod simulation;
 mod text;
 
 pub use invariant::expectations::Outcome;
-pub use run::report::{Broken, Report, Violation};
+pub use run::report::{Report, Violation};
 pub use simulation::Simulation;

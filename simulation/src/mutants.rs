@@ -192,7 +192,7 @@ fn holds_without(program: &Program, plan: &Plan) -> Result<(), MutantError> {
         None => Ok(()),
         Some(broken) => Err(MutantError::BaselineFails {
             seed: plan.seed,
-            invariant: broken.promise,
+            invariant: broken.invariant,
             description: broken.how,
         }),
     }
@@ -216,7 +216,7 @@ fn test(command: &str, mutant: &Mutant, scratch: &Scratch) -> Result<Searched, M
     }
     let failed = ran.output.lines().find(|line| line.starts_with("test ") && line.ends_with("FAILED"));
     let how = failed.ok_or_else(|| MutantError::NoFailedTest { output: last(&ran.output) })?;
-    let broken = Violation { promise: "test".to_owned(), how: how.to_owned(), at_ms: 0, last: Vec::new() };
+    let broken = Violation { invariant: "test".to_owned(), how: how.to_owned(), at_ms: 0, last: Vec::new() };
     Ok(Searched { found: Some(Report { broken: Some(broken), ..Report::default() }), runs: 1 })
 }
 
@@ -242,11 +242,12 @@ fn table(all: &[(&Mutant, Option<&Finding>)]) -> String {
             continue;
         };
 
-        let seed = if broken.promise == "test" { String::new() } else { seed.to_string() };
-        text += &row([&mutant.name, mutant.search.name(), &broken.promise, &seed, &runs, &seconds]);
-        if !mutant.noticed_by.contains(&broken.promise) {
+        let seed = if broken.invariant == "test" { String::new() } else { seed.to_string() };
+        text += &row([&mutant.name, mutant.search.name(), &broken.invariant, &seed, &runs, &seconds]);
+        if !mutant.noticed_by.contains(&broken.invariant) {
             let expected = mutant.noticed_by.join(", ");
-            remarks += &format!("{} was detected by {}, expected {expected}\n", mutant.name, broken.promise);
+            remarks +=
+                &format!("{} was detected by {}, expected {expected}\n", mutant.name, broken.invariant);
         }
     }
     text + &remarks

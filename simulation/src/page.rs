@@ -90,7 +90,7 @@ fn verdict(run: &Timeline, report: &Report, span: Span) -> String {
             format!(
                 "Violation: <b>{}</b> at {}: {} <small>(True time counts from the first process, {:.3} s \
                  before the first request.)</small>",
-                escape(&broken.promise),
+                escape(&broken.invariant),
                 seconds(span, broken.at_ms * MS_NS),
                 escape(&broken.how),
                 span.from as f64 / 1e9

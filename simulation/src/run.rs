@@ -91,7 +91,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
 
     let (hash, lines) = recorder.hash();
     let broken = checker.verdict.map(|(at, invariant, how)| Violation {
-        promise: invariant,
+        invariant,
         at_ms: at / MS_NS,
         last: explanation::history(&checker.events, &plan.setup.gateway, &how, at),
         how,

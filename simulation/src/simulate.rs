@@ -172,7 +172,7 @@ fn fail_if_incomplete(mut run: Run, case: &Case, baseline: Option<&Run>) -> Run 
     if let Some(unmet) = report.expected.iter().find(|outcome| !outcome.met) {
         let how = unmet.to_string();
         report.broken.get_or_insert(Violation {
-            promise: UNMET.to_owned(),
+            invariant: UNMET.to_owned(),
             how,
             at_ms: report.simulated_ms,
             last: Vec::new(),

@@ -99,7 +99,7 @@ impl Simulation {
     /// # Errors
     /// The diagnostics of all invalid files, or why the process could not be started.
     pub fn run(&self) -> Result<Report, String> {
-        self.try_run().map(Report::with_released_counts).map_err(|error| error.to_string())
+        self.try_run().map_err(|error| error.to_string())
     }
 
     fn try_run(&self) -> Result<Report, SimulatorError> {

@@ -30,5 +30,5 @@ fn what_is_not_as_expected_fails_a_test() {
     std::fs::write(&file, "expect: [{served: 100%}]").expect("the folder exists");
     let ran = calm.expect(&file).run();
     std::fs::remove_file(&file).expect("it was written");
-    ran.expect("the file is good").assert_kept();
+    ran.expect("the file is good").assert_passed();
 }

@@ -1,4 +1,4 @@
-//! The simulator accepts the commands and flags of every release. The root crate's test of the same name
+//! The simulator accepts the commands and flags of the previous release. The root crate's test of the same name
 //! covers its plan files.
 
 #[path = "../../tests/e2e/repository/public_surface/flags.rs"]

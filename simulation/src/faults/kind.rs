@@ -528,19 +528,6 @@ pub const OF_ONE_WORKLOAD: [&str; 15] = [
 /// The kinds that are generated only for plans with accounts.
 pub const OF_ACCOUNTS: [&str; 3] = ["quota-grant", "quota-reset", "account-panic"];
 
-/// Released names of fault kinds, each with its current name.
-pub const ALIASES: [(&str, &str); 4] = [
-    ("edition", "revision"),                // alias
-    ("dawdlers", "slowloris"),              // alias
-    ("callers-cut-off", "clients-cut-off"), // alias
-    ("stranger", "non-member"),             // alias
-];
-
-/// Resolves an alias. Any other name is returned unchanged.
-pub fn current_name(name: &str) -> &str {
-    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, current)| current)
-}
-
 /// The names of kinds that have no duration.
 pub const MOMENTARY: [&str; 22] = [
     "panic",

@@ -208,15 +208,6 @@ mod tests {
     }
 
     #[test]
-    fn aliases_parse_like_the_current_names() {
-        let arguments = ["", "every 1s for 2s", "leader for 2s", "every 1s for 2s"];
-        for ((alias, current), arguments) in super::super::ALIASES.into_iter().zip(arguments) {
-            let parse = |name: &str| format!("at 1s {name} {arguments}").parse::<Fault>().expect(name);
-            assert_eq!(parse(alias), parse(current));
-        }
-    }
-
-    #[test]
     fn a_syntax_error_shows_the_expected_form() {
         assert_eq!(error("at 1s isolat leader for 1s").1, "did you mean `isolate`?");
         assert!(error("isolate leader").0.starts_with("`at TIME KIND …`"));

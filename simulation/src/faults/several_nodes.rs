@@ -2,7 +2,7 @@
 
 use config::reader::Expected;
 
-use super::kind::{Fault, FaultKind, current_name};
+use super::kind::{Fault, FaultKind};
 use super::sentence::usage;
 use crate::machine::addresses::node;
 
@@ -18,7 +18,7 @@ pub fn parse_all(sentence: &str, nodes: u8) -> Result<Vec<Fault>, Expected> {
     let is_node =
         |word: &str| word.starts_with("node-") || ["leader", "follower", "holder", "and"].contains(&word);
     let count = words.iter().skip(NODES_FROM).take_while(|word| is_node(word)).count();
-    if count < 2 || !usage(current_name(words[NODES_FROM - 1])).starts_with("NODE") {
+    if count < 2 || !usage(words[NODES_FROM - 1]).starts_with("NODE") {
         return Ok(vec![sentence.parse()?]);
     }
 

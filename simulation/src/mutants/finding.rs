@@ -33,8 +33,8 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { found, runs, seconds, .. } = self;
         match found {
-            Some((_, broken)) if broken.promise == "test" => write!(f, "{}, {seconds} s", broken.how),
-            Some((seed, broken)) => write!(f, "{}, seed {seed}, {runs} runs, {seconds} s", broken.promise),
+            Some((_, broken)) if broken.invariant == "test" => write!(f, "{}, {seconds} s", broken.how),
+            Some((seed, broken)) => write!(f, "{}, seed {seed}, {runs} runs, {seconds} s", broken.invariant),
             None => write!(f, "not found, {runs} runs, {seconds} s"),
         }
     }
@@ -118,7 +118,15 @@ mod tests {
             patch: "p".to_owned(),
             seeds: 0..9,
             found: found.then(|| {
-                (3, Violation { promise: "exact".to_owned(), how: String::new(), at_ms: 0, last: Vec::new() })
+                (
+                    3,
+                    Violation {
+                        invariant: "exact".to_owned(),
+                        how: String::new(),
+                        at_ms: 0,
+                        last: Vec::new(),
+                    },
+                )
             }),
             runs: 4,
             seconds: 5,

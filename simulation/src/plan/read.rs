@@ -59,8 +59,7 @@ impl Default for Flags {
     }
 }
 
-const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 19] = [
+const FIELDS: [&str; 18] = [
     "seed",
     "workload",
     "start",
@@ -77,7 +76,6 @@ const FIELDS: [&str; 19] = [
     "gateway",
     "traffic",
     "faults",
-    OLD_FAULTS,
     "liveness",
     "expect",
 ];
@@ -165,7 +163,7 @@ impl Reader<'_> {
         let for_ms = fields.optional("for").and_then(|entry| entry.parse(&mut self.diagnostics, time));
         let calm = fields.optional("calm");
         let calm_ms = calm.as_ref().and_then(|entry| entry.parse(&mut self.diagnostics, time));
-        let listed = self.faults_entry(&mut fields).map(|entry| self.faults(&entry, &setup, flags));
+        let listed = fields.optional("faults").map(|entry| self.faults(&entry, &setup, flags));
         let liveness = self.liveness(&mut fields, &setup, listed.as_deref());
         let checked_ms = liveness.as_ref().map_or(0, |(liveness, _)| liveness.during_ms.end);
         let default_for_ms = || default_for_ms(workload, listed.as_deref(), checked_ms, calm_ms);
@@ -266,17 +264,6 @@ impl Reader<'_> {
         {
             setup.drain_delay_ms = ms;
         }
-    }
-
-    /// The value of `faults` or of its alias. Reports a file that has both.
-    fn faults_entry<'s>(&mut self, fields: &mut Fields<'s>) -> Option<ConfigValue<'s>> {
-        let faults = fields.optional("faults");
-        let old = fields.optional(OLD_FAULTS);
-        if let (Some(_), Some(old)) = (&faults, &old) {
-            let wanted = "nothing beside `faults`, which is its new name";
-            old.report_key(&mut self.diagnostics, format!("`{OLD_FAULTS}`"), wanted.to_owned());
-        }
-        faults.or(old)
     }
 
     /// Sorts the file's faults by start time, and reports those that last into the fault-free period.
@@ -548,11 +535,6 @@ mod tests {
         assert_eq!(both.faults.iter().map(|it| it.at_ms).collect::<Vec<_>>(), [5_000, 20_000]);
         assert_eq!(read_as(faults, &flags).map(|plan| plan.faults.len()), Ok(1));
         assert_eq!(plan("faults: [at 40s kill leader for 10s]").for_ms, 59_000, "and 9 s of calm");
-        let old = format!("{OLD_FAULTS}: [at 20s kill leader for 1s, at 5s join]");
-        assert_eq!(plan(&old), both, "the released key");
-        let both = read_as(&format!("{{faults: [], {OLD_FAULTS}: []}}"), &Flags::default())
-            .expect_err("both keys are set");
-        assert!(both.contains(&format!("found `{OLD_FAULTS}`, expected nothing beside `faults`")), "{both}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::path::Path;
 use config::schema::{document, integer, object, rate, text};
 use serde_json::{Value, json};
 
-use crate::faults::{ALIASES, NAMES};
+use crate::faults::NAMES;
 use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
@@ -135,7 +135,7 @@ fn schema() -> Value {
     let gateway =
         json!({"type": "array", "items": {"anyOf": [text(), file]}, "minItems": 1, "maxItems": 100});
 
-    let kinds = [&NAMES[..], &ALIASES.map(|(alias, _)| alias)].concat().join("|");
+    let kinds = NAMES.join("|");
     let fault = json!({"type": "string", "pattern": format!("^at [0-9.]+[a-z]+ ({kinds})( .*|,.*)?$")});
     let faults = json!({"type": "array", "items": fault, "maxItems": 10_000});
 
@@ -228,7 +228,6 @@ fn schema() -> Value {
         ),
         ("liveness", liveness(), "A majority that must serve while the faults of the other nodes last."),
         ("traffic", traffic, "The clients."),
-        ("weather", faults.clone(), "A deprecated alias of `faults`."),
         ("faults", faults, "Faults such as `at 10s isolate leader for 5s`."),
     ];
 

@@ -52,7 +52,7 @@ pub fn write(file: &Path, suites: Vec<TestSuite>) -> Result<(), FileError> {
 
 /// A failure's one-line message and its details.
 fn failure(broken: &Violation) -> (String, String) {
-    (format!("{} at {} ms: {}", broken.promise, broken.at_ms, broken.how), broken.last.join("\n"))
+    (format!("{} at {} ms: {}", broken.invariant, broken.at_ms, broken.how), broken.last.join("\n"))
 }
 
 fn case(class: &str, name: &str, failure: Option<(String, String)>) -> TestCase {
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn violations_and_unmet_expectations_fail_separate_cases() {
         let broken = |invariant: &str| Violation {
-            promise: invariant.to_owned(),
+            invariant: invariant.to_owned(),
             how: "a < b & c".to_owned(),
             at_ms: 7,
             last: vec!["one".to_owned(), "two".to_owned()],

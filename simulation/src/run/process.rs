@@ -149,7 +149,7 @@ fn died(plan: &Plan, stderr: &str, status: &str) -> Report {
         expected: Vec::new(),
         skipped: Vec::new(),
         broken: Some(Violation {
-            promise: "lives".to_owned(),
+            invariant: "lives".to_owned(),
             how: format!("the process exited: {status}"),
             at_ms: 0,
             last,

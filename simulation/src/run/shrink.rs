@@ -27,7 +27,7 @@ pub fn shrink(plan: &Plan, runs_max: u32) -> io::Result<Option<Shrunk>> {
     let report = process::run(&plan, &Files::default())?;
     let Some(broken) = &report.broken else { return Ok(None) };
 
-    let invariant = broken.promise.clone();
+    let invariant = broken.invariant.clone();
     let unmet = if report.is_unexpected() {
         report.expected.iter().find(|outcome| !outcome.met).map(|outcome| outcome.expected.clone())
     } else {
@@ -77,7 +77,7 @@ impl Search {
         self.runs += 1;
         let report = process::run(&plan, &Files::default())?;
         let unmet = |text: &String| report.expected.iter().any(|it| it.expected == *text && !it.met);
-        let same = report.broken.as_ref().is_some_and(|broken| broken.promise == self.invariant)
+        let same = report.broken.as_ref().is_some_and(|broken| broken.invariant == self.invariant)
             && self.unmet.as_ref().is_none_or(unmet);
         if same {
             self.best = plan;

@@ -111,7 +111,7 @@ impl Sweep {
             let mut swept = swept.lock().expect("the lock is not poisoned");
             match &report.broken {
                 Some(broken) if self.keep_going => {
-                    note!("seed {seed} violates {}: {}", broken.promise, broken.how)
+                    note!("seed {seed} violates {}: {}", broken.invariant, broken.how)
                 }
                 Some(_) => stop.store(true, Ordering::Relaxed),
                 None => {}

@@ -252,7 +252,7 @@ fn sentences(case: &CaseSummary<'_>, log: Option<&LogReport>) -> Vec<String> {
         return vec![
             format!(
                 "VIOLATION of `{}` with seed {} at {} ms: {}",
-                violation.promise, case.worst_seed, violation.at_ms, violation.how
+                violation.invariant, case.worst_seed, violation.at_ms, violation.how
             ),
             "This is a bug in quorumgate or in its simulator. Report it with the output of --plan."
                 .to_owned(),

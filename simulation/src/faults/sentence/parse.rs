@@ -13,7 +13,7 @@ use super::{
     CA_FAULTS, IS_ADDED, LOST_PAGES, NON_VOTER_FAULTS, PROVIDER_FAULTS, UNSYNCED, UPSTREAM_FAULTS,
     meaning_of_point, meanings, pattern,
 };
-use crate::faults::kind::{Fault, FaultKind, NAMES, TenantChange, UpstreamFault, WhichNode, current_name};
+use crate::faults::kind::{Fault, FaultKind, NAMES, TenantChange, UpstreamFault, WhichNode};
 use crate::faults::panic_points;
 use crate::machine::addresses::node;
 use crate::plan::duration;
@@ -39,7 +39,7 @@ impl FromStr for Fault {
             help: Some(format!("KIND is one of {}; TIME is {}", NAMES.join(", "), duration::RULE)),
         })?;
 
-        let name = current_name(words.next().unwrap_or_default());
+        let name = words.next().unwrap_or_default();
         if !NAMES.contains(&name) {
             return Err(Expected {
                 expected: format!("after `at TIME` one of {}", NAMES.join(", ")),
