@@ -1,10 +1,9 @@
-# A grant from protocol 5 survives the upgrade and a rename to a soft limit. The void removes the half that is left.
+# A grant survives an upgrade and a rename to a soft limit. The void removes the half that is left.
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
 for: 18s
 calm: 3s
-upgrade_from: 5
 traffic:
   - {route: api, tenant: acme, rate: 20/s, during: 500ms to 1.500s}
   - {route: api, tenant: acme, rate: 10/s, during: 15s to 18s}

@@ -1,9 +1,8 @@
-# Two tenants send twice their limit while the nodes are upgraded from protocol 9, one of them with a rollback.
+# Two tenants send twice their limit while the nodes are upgraded, one of them with a rollback.
 # Both limits are used, and never exceeded.
 for: 40s
 calm: 15s
 nodes: 3
-upgrade_from: 9
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
 traffic:

@@ -1,10 +1,9 @@
-# Seed 1230174 violated `once`: in a cluster of protocol 3, the anonymous callers of a route shared their idempotency keys, so a
-# response was replayed to another credential. Shrunk from 13 faults.
+# Seed 1230174 violated `once`: in a cluster that still used the previous protocol, the anonymous callers of a route shared
+# their idempotency keys, so a response was replayed to another credential. Shrunk from 13 faults.
 seed: 1230174
 for: 4s
 calm: 2s
 nodes: 3
-upgrade_from: 3
 faults:
   - at 1s upgrade node-1
 traffic:

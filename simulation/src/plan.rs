@@ -18,7 +18,6 @@ pub mod yaml;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use config::protocol::Feature;
 use loader::input::Input;
 use read::read;
 pub use read::{FOR_MS_MAX, Flags, expectations};
@@ -29,7 +28,7 @@ use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
 use crate::plan::liveness::Liveness;
 use crate::setup::client::{self, ClientPlan, Replay};
-use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, UPGRADE_FROM_MIN, Workload};
+use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, Workload};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -108,13 +107,12 @@ impl Plan {
     }
 
     /// Generates faults of the selected kinds. `revision` needs a second configuration, and identity provider
-    /// faults need an issuer with a JWKS. A varied plan also gets its features here, because they depend on the
-    /// workload's faults.
+    /// faults need an issuer with a JWKS. A varied plan also gets its features here, because they bring faults
+    /// of their own.
     fn faults(seed: u64, workload: Workload, setup: &mut Setup, until_ms: u64, flags: &Flags) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
             "rollout" => !setup.upstreams_with_sets().is_empty(),
-            "upgrade" => setup.upstreams_with_sets().is_empty(),
             "provider" | "new-key" => setup.has_published_keys(),
             _ => true,
         };
@@ -143,7 +141,7 @@ impl Plan {
         let mut faults = generate(seed, setup, until_ms, &kinds);
 
         if flags.is_varied {
-            let mut more = setup.add_features(seed, &faults);
+            let mut more = setup.add_features(seed);
             more.extend(faults::many_adjustments(seed, setup, until_ms));
             more.retain(|fault| {
                 flags.kinds.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms
@@ -169,11 +167,6 @@ impl Plan {
     pub(crate) fn has_disk_faults(&self) -> bool {
         let names = ["disk-full", "disk-hang", "disk-error", "slow-disk"];
         self.faults.iter().any(|fault| names.contains(&fault.kind.name()))
-    }
-
-    /// Whether nodes start on a protocol that lacks `feature`.
-    pub(crate) fn starts_without(&self, feature: Feature) -> bool {
-        self.has_upgrades() && self.setup.upgrade_from < u64::from(feature.since())
     }
 
     /// The tenants that a `tenant` fault names.
@@ -228,9 +221,6 @@ impl Plan {
         }
         if setup.start != DEFAULT_START {
             text += &format!("start: {}\n", word(&setup.start.to_string()));
-        }
-        if setup.upgrade_from != UPGRADE_FROM_MIN {
-            text += &format!("upgrade_from: {}\n", setup.upgrade_from);
         }
         if setup.drain_delay_ms != DRAIN_DELAY_MS {
             text += &format!("drain_delay: {}\n", duration::show(setup.drain_delay_ms));

@@ -51,9 +51,9 @@ pub const DRAIN_DELAY_MS: u64 = 300;
 /// The wall clock at the start of a run, unless its plan sets another.
 pub const DEFAULT_START: Timestamp = Timestamp::constant(EPOCH_UNIX_S as i64, 0);
 
-/// The default of [`Setup::upgrade_from`], and the oldest protocol that is simulated.
-pub const UPGRADE_FROM_MIN: u64 = 3;
-pub const UPGRADE_FROM_MAX: u64 = state::PROTOCOL_MAX as u64 - 1;
+/// In a plan with `upgrade` faults, the protocol of the nodes that are not upgraded yet. A rolling upgrade works
+/// only from the previous release.
+pub const UPGRADE_FROM: u64 = state::PROTOCOL_MAX as u64 - 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -69,8 +69,6 @@ pub struct Setup {
     pub bounds: ShrunkSizes,
     /// The wall clock of every machine when the nodes start.
     pub start: Timestamp,
-    /// In a plan with `upgrade` faults, the newest protocol of the nodes that are not upgraded.
-    pub upgrade_from: u64,
     /// How long a node that shuts down keeps accepting connections.
     pub drain_delay_ms: u64,
     /// In front of the clients with [`Spread::Balanced`].
@@ -148,7 +146,6 @@ impl Setup {
             snapshot_after: *random.pick(&[30, 100, 300, 20_000]),
             bounds: ShrunkSizes::new(),
             start: DEFAULT_START,
-            upgrade_from: UPGRADE_FROM_MIN,
             drain_delay_ms: DRAIN_DELAY_MS,
             load_balancer: None,
             gateway: Vec::new(),

@@ -23,7 +23,9 @@ pub fn with_accounts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
         faults.truncate(usize::try_from(random.within(0..=2)).expect("a small number"));
     }
 
-    if !setup.gateway[0].has_accounts() {
+    // The upgrade of a larger cluster would leave no time for other faults.
+    let can_upgrade = setup.nodes <= 3 && allowed.contains(&"upgrade");
+    if can_upgrade && Random::new(seed, "account upgrades").one_in(12) {
         let upgrades = upgrades(setup.nodes);
         let upgraded_ms = upgrades.last().map_or(0, |fault| fault.at_ms);
         faults.retain(|fault| fault.at_ms > upgraded_ms);
@@ -51,7 +53,7 @@ pub(super) fn momentary(at_ms: u64, kind: FaultKind) -> Fault {
     Fault { at_ms, for_ms: 0, kind }
 }
 
-/// Upgrades every node, and then applies the next revision, which may need the new protocol.
+/// Upgrades every node, and then applies the next revision.
 pub(super) fn upgrades(nodes: u8) -> Vec<Fault> {
     let at_ms = |node: u8| u64::from(node - 1) * UPGRADE_EVERY_MS;
     let upgrade = |node| momentary(at_ms(node), FaultKind::Upgrade { node: WhichNode::Node(node) });
@@ -77,7 +79,7 @@ fn used_budgets(setup: &Setup) -> Vec<(String, String)> {
 pub fn many_adjustments(seed: u64, setup: &Setup, until_ms: u64) -> Vec<Fault> {
     let mut random = Random::new(seed, "many adjustments");
     let accounts = used_budgets(setup);
-    if accounts.is_empty() || !setup.gateway[0].has_accounts() || !random.one_in(3) {
+    if accounts.is_empty() || !random.one_in(3) {
         return Vec::new();
     }
 

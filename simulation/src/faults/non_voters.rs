@@ -6,7 +6,7 @@ use crate::faults::kind::{Fault, FaultKind, NonVoterFault};
 use crate::machine::random::Random;
 use crate::setup::Setup;
 
-/// Kinds that other workloads cover just as well. Non-voters cannot join before an upgrade is complete.
+/// Kinds that other workloads cover just as well.
 const OMITTED: [&str; 8] =
     ["key-flood", "slowloris", "non-member", "long-bodies", "hang-ups", "trial", "canary", "upgrade"];
 /// A non-voter that is silent for this long has been removed.

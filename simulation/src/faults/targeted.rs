@@ -66,7 +66,7 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
 /// Shortly before the first surge, the last node fails while it has rate shares or may draw. The leader may
 /// fail and the limit may be lowered too.
 ///
-/// A quarter of the plans instead upgrade every node from the protocol before that feature.
+/// A quarter of the plans instead upgrade every node.
 pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "rate share faults");
     if random.one_in(4) && allowed.contains(&"upgrade") {

@@ -221,6 +221,7 @@ fn counted(event: &Event) -> Option<String> {
         }
         Event::ProcessEnded { .. } => "process exits".to_owned(),
         Event::Applied { .. } => "entries applied".to_owned(),
+        Event::ProtocolSwitched { protocol } => format!("switches to protocol {protocol} applied"),
         Event::Leads { .. } => "elections won".to_owned(),
         Event::SnapshotInstalled { .. } => "snapshots installed".to_owned(),
         Event::RequestSent(_) => "requests sent".to_owned(),

@@ -4,9 +4,7 @@
 //!
 //! The gateway's bucket keys are compared with what was sent. A bucket has one key on all nodes and routes,
 //! and no two buckets share a key, except those by address, which share a fixed number of slots. A local
-//! share is only used where the configuration allows it, and for at most 10 s after an outage. In a plan
-//! with upgrades, a per-client bucket has one key before the switch to protocol 4, which other issuers may
-//! share, and another after it.
+//! share is only used where the configuration allows it, and for at most 10 s after an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +23,6 @@ use crate::revision::bucket::Bucket;
 
 pub struct Charging {
     payments: Payments,
-    has_upgrades: bool,
     names: BTreeMap<Bucket, BTreeSet<String>>,
     buckets: BTreeMap<String, Bucket>,
     /// No local share may pay after this time. `None` until the cluster has converged.
@@ -37,7 +34,6 @@ impl Charging {
     pub fn new(plan: &Plan) -> Self {
         Self {
             payments: Payments::new(plan),
-            has_upgrades: plan.has_upgrades(),
             names: BTreeMap::new(),
             buckets: BTreeMap::new(),
             shares_end_at: plan.faults.is_empty().then_some(SETTLE_NS),
@@ -53,17 +49,15 @@ impl Charging {
                 at as f64 / 1e9
             ));
         }
-        let is_rekeyed = self.has_upgrades && bucket.is_rekeyed_by_upgrade();
         let known = self.names.entry(bucket.clone()).or_default();
         known.insert(name.clone());
-        if known.len() > 1 + usize::from(is_rekeyed) {
+        if known.len() > 1 {
             return Err(format!("{bucket} has two buckets: {known:?}"));
         }
         let is_by_address = bucket.key.iter().all(|(part, _)| !part.is_authenticated())
             && bucket.key.iter().any(|(part, _)| *part == KeyPart::Address);
-        let may_collide = is_by_address || is_rekeyed && known.len() == 1;
         let owner = self.buckets.entry(name).or_insert_with(|| bucket.clone());
-        if *owner != bucket && !may_collide {
+        if *owner != bucket && !is_by_address {
             return Err(format!("{owner} and {bucket} pay from one bucket"));
         }
         self.checked += 1;

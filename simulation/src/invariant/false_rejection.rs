@@ -16,8 +16,7 @@
 //! let expire.
 //!
 //! Those two rules do not cover quotas that are not keyed by tenant, routes that a node serves without a valid
-//! view, local shares, and limits that may have changed before protocol 4. The comparison does not cover plans
-//! with upgrades. Plans with excessive clock drift are not checked at all.
+//! view, and local shares. Plans with excessive clock drift are not checked at all.
 
 mod comparison;
 mod least_level;
@@ -32,9 +31,9 @@ use std::time::Duration;
 
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
-use state::allowance::allowance;
 use state::draws::draw_size;
 use state::leader::is_prefetched;
+use state::rate_shares::share_limit;
 use state::times::{TTL_NODE, ns};
 
 use self::comparison::Comparison;
@@ -58,8 +57,6 @@ const SLOW_TOKEN_NS: u64 = 1_000 * MS_NS;
 
 pub struct FalseRejection {
     is_checked: bool,
-    /// The cluster has draws from its start.
-    has_draws: bool,
     nodes: u64,
     /// The most permits that may have expired so far.
     expired_permits: u64,
@@ -77,7 +74,6 @@ impl FalseRejection {
     pub fn new(plan: &Plan) -> Self {
         Self {
             is_checked: !exceeds_drift_bound(plan),
-            has_draws: !plan.has_upgrades(),
             nodes: plan.setup.nodes.into(),
             expired_permits: 0,
             limits: LimitChanges::new(plan, Slack::NONE),
@@ -107,9 +103,7 @@ impl FalseRejection {
             *self.requested.entry(bucket.clone()).or_default() += cost;
         }
 
-        if self.has_draws {
-            self.comparison.sent(at, request, costs);
-        }
+        self.comparison.sent(at, request, costs);
     }
 
     /// The most permits that can expire because of an event.
@@ -143,7 +137,7 @@ impl FalseRejection {
         for window in self.limits.revisions().windows() {
             let limit = limit_in(window.revision);
             if limits.last() != Some(&limit) {
-                self.limits.keeps_spent(&window).then(|| limits.push(limit))?;
+                limits.push(limit);
             }
         }
         Some(limits.into_iter().flatten().collect())
@@ -153,7 +147,6 @@ impl FalseRejection {
     /// is not checked.
     fn lacks_at_most(&self, history: &[Limit], requested: u64) -> Option<u64> {
         if let [limit] = history
-            && self.has_draws
             && !is_prefetched(limit)
             && draw_size(limit, 1) > 0
         {
@@ -161,7 +154,7 @@ impl FalseRejection {
         }
 
         let is_slow =
-            |limit: &Limit| limit.per_ns / limit.tokens >= SLOW_TOKEN_NS && allowance(limit).is_none();
+            |limit: &Limit| limit.per_ns / limit.tokens >= SLOW_TOKEN_NS && share_limit(limit, 1).is_none();
         let lost = history.iter().map(|limit| limit.burst).max()?.div_ceil(2);
         history.iter().all(is_slow).then_some(lost + 2 * requested)
     }

@@ -216,7 +216,7 @@ mod tests {
     use config::quota::{KeyPart, Limit};
     use state::perfect_bucket::CLOCK_ERROR_PPM;
 
-    use super::super::limit_changes::testing::{S, apply, plan_with, upgrading};
+    use super::super::limit_changes::testing::{S, apply, plan_with};
     use super::super::testing::{ORDERS, limit_second, paid, sent};
     use super::*;
     use crate::history::request::Token;
@@ -238,14 +238,10 @@ mod tests {
         assert_eq!(overdraw(&amounts, CLOCK_ERROR_PPM, &clock), None);
     }
 
-    /// Revisions become active at 10 s, 20 s, …, and the cluster switches to protocol 4 at `switched`, if it
-    /// has not yet. After `earlier` admissions, each a time in seconds and a count, how many does the
-    /// invariant accept at `at_s`?
-    fn most(plan: &Plan, switched: Option<TrueNs>, earlier: &[(u64, u64)], at_s: u64) -> u64 {
+    /// Revisions become active at 10 s, 20 s, …. After `earlier` admissions, each a time in seconds and a
+    /// count, how many does the invariant accept at `at_s`?
+    fn most(plan: &Plan, earlier: &[(u64, u64)], at_s: u64) -> u64 {
         let mut exact = OverAdmission::new(plan);
-        if let Some(at) = switched {
-            exact.observe(at, &Event::ProtocolSwitched { protocol: 4 }).expect("checked at the end");
-        }
         (1..plan.setup.gateway.len()).for_each(|revision| apply(&mut exact, revision));
         let bucket = Bucket { quota: "q".to_owned(), key: vec![(KeyPart::Tenant, "acme".to_owned())] };
         let changes = exact.limits.of(&bucket);
@@ -257,37 +253,31 @@ mod tests {
     }
 
     #[test]
-    fn a_raise_adds_the_difference_from_protocol_4_on() {
+    fn a_raise_adds_the_difference() {
         let plan = plan_with(&[Some("5/30d"), Some("100/30d")]);
-        assert_eq!(most(&plan, None, &[(1, 3)], 11), 97);
-        let plan = upgrading(plan);
-        assert_eq!(most(&plan, Some(9 * S), &[(1, 3)], 11), 97);
-        assert_eq!(most(&plan, Some(11 * S), &[(1, 3)], 12), 2);
-        assert_eq!(most(&plan, None, &[(1, 3)], 11), 2);
+        assert_eq!(most(&plan, &[(1, 3)], 11), 97);
     }
 
     #[test]
     fn a_lowering_keeps_what_was_spent_once_older_leases_have_expired() {
         let plan = plan_with(&[Some("50/30d"), Some("10/30d")]);
-        assert_eq!(most(&plan, None, &[(1, 4)], 11), 46, "all of it may be in leases");
-        assert_eq!(most(&plan, None, &[(1, 4)], 18), 6);
-        assert_eq!(most(&plan, None, &[(1, 4), (11, 20)], 18), 0);
-        assert_eq!(most(&upgrading(plan), None, &[(1, 4)], 18), 10);
+        assert_eq!(most(&plan, &[(1, 4)], 11), 46, "all of it may be in leases");
+        assert_eq!(most(&plan, &[(1, 4)], 18), 6);
+        assert_eq!(most(&plan, &[(1, 4), (11, 20)], 18), 0);
     }
 
     #[test]
     fn a_rollback_returns_no_more_than_the_lowering_took() {
         let plan = plan_with(&[Some("50/30d"), Some("10/30d"), Some("50/30d")]);
-        assert_eq!(most(&plan, None, &[(1, 4)], 21), 46);
-        assert_eq!(most(&plan, None, &[(1, 50)], 21), 40);
+        assert_eq!(most(&plan, &[(1, 4)], 21), 46);
+        assert_eq!(most(&plan, &[(1, 50)], 21), 40);
     }
 
     #[test]
-    fn a_restored_quota_is_full_only_if_it_is_new_or_was_removed_before_protocol_4() {
+    fn a_restored_quota_is_full_only_if_it_is_new() {
         let plan = plan_with(&[Some("50/30d"), None, Some("50/30d")]);
-        assert_eq!(most(&plan, None, &[(1, 30)], 21), 20);
-        assert_eq!(most(&upgrading(plan), Some(15 * S), &[(1, 30)], 21), 50);
-        assert_eq!(most(&plan_with(&[None, Some("50/30d")]), None, &[], 11), 50);
+        assert_eq!(most(&plan, &[(1, 30)], 21), 20);
+        assert_eq!(most(&plan_with(&[None, Some("50/30d")]), &[], 11), 50);
     }
 
     #[test]

@@ -50,7 +50,6 @@ const WHILE_WRITING: u64 = 600;
 pub struct ResourceBounds {
     gateway: Vec<Revision>,
     snapshot_after: u64,
-    has_upgrades: bool,
     starts: u64,
     /// The time of each bucket's first request.
     buckets: BTreeMap<Bucket, TrueNs>,
@@ -70,7 +69,6 @@ impl ResourceBounds {
         Self {
             gateway: plan.setup.gateway.clone(),
             snapshot_after: plan.setup.snapshot_after,
-            has_upgrades: plan.has_upgrades(),
             starts: 0,
             buckets: BTreeMap::new(),
             sent: BTreeMap::new(),
@@ -136,7 +134,7 @@ impl ResourceBounds {
 
     fn check(&mut self, at: TrueNs, held: &Holdings) -> Verdict {
         let starts = self.starts + (self.starts + 1) * (at / SESSION_NS);
-        below("buckets", held, held.buckets, key_count(self.buckets.keys(), self.has_upgrades))?;
+        below("buckets", held, held.buckets, self.buckets.len() as u64)?;
         below("sessions", held, held.sessions, starts)?;
         let Some(recovered) = self.recovered_at else { return Ok(()) };
         let sent = self.sent.entry(held.host).or_default();
@@ -153,15 +151,10 @@ impl ResourceBounds {
             self.polls += 1;
             let cells = self.cells.entry(held.host).or_default();
             cells.retain(|_, until| *until >= at);
-            below("cells", held, held.cells, key_count(cells.keys(), self.has_upgrades))?;
+            below("cells", held, held.cells, cells.len() as u64)?;
         }
         Ok(())
     }
-}
-
-/// The most keys that the gateway may have for these buckets.
-fn key_count<'a>(buckets: impl Iterator<Item = &'a Bucket>, has_upgrades: bool) -> u64 {
-    buckets.map(|bucket| 1 + u64::from(has_upgrades && bucket.is_rekeyed_by_upgrade())).sum()
 }
 
 fn below(what: &str, held: &Holdings, found: u64, expected: u64) -> Verdict {

@@ -23,7 +23,7 @@ use crate::plan::{bounds, fault_targets, traffic};
 use crate::revision;
 use crate::revision::Revision;
 use crate::setup::client::Spread;
-use crate::setup::{API_KEYS_MAX, CLIENTS_MAX, Setup, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
+use crate::setup::{API_KEYS_MAX, CLIENTS_MAX, Setup, UPGRADE_FROM, Workload};
 use crate::text;
 
 /// Options of the command line, which take precedence over the plan file.
@@ -147,6 +147,7 @@ impl Reader<'_> {
 
         let mut setup = workload.setup(seed, nodes);
         self.machines(&mut fields, &mut setup);
+        self.check_upgrade_from(&mut fields);
 
         let own = fields.optional("gateway").map(|entry| self.gateway(&entry));
         let own = if flags.gateway.is_empty() { own } else { Some(flags.gateway.clone()) };
@@ -249,9 +250,6 @@ impl Reader<'_> {
         if let Some(entries) = self.integer(fields, "snapshot_after_entries", 8..=1_000_000) {
             setup.snapshot_after = entries;
         }
-        if let Some(protocol) = self.integer(fields, "upgrade_from", UPGRADE_FROM_MIN..=UPGRADE_FROM_MAX) {
-            setup.upgrade_from = protocol;
-        }
 
         if let Some(range) = self.range(fields, "network", "delay") {
             setup.delay_ms = range;
@@ -263,6 +261,17 @@ impl Reader<'_> {
             fields.optional("drain_delay").and_then(|entry| entry.parse(&mut self.diagnostics, drain_delay))
         {
             setup.drain_delay_ms = ms;
+        }
+    }
+
+    /// Reports a plan that was written for an upgrade from another protocol.
+    fn check_upgrade_from(&mut self, fields: &mut Fields<'_>) {
+        let Some(entry) = fields.optional("upgrade_from") else { return };
+        let Some(protocol) = entry.integer(&mut self.diagnostics, 0..=u64::from(u16::MAX)) else { return };
+        if protocol != UPGRADE_FROM {
+            let expected = format!("{UPGRADE_FROM}, the protocol of the previous release");
+            entry.report(&mut self.diagnostics, expected).help =
+                Some("a rolling upgrade works only from that release; remove `upgrade_from`".to_owned());
         }
     }
 
@@ -551,6 +560,18 @@ mod tests {
         let clients = plan(own).setup.clients;
         assert_eq!((clients.len(), clients[0].method.as_str()), (1, "GET"));
         assert_eq!((clients[0].tenant.as_str(), clients[0].at_once), ("tenant-0", 1));
+    }
+
+    #[test]
+    fn an_upgrade_starts_only_from_the_previous_release() {
+        assert_eq!(plan(&format!("upgrade_from: {UPGRADE_FROM}")), plan("{}"));
+
+        for protocol in [UPGRADE_FROM - 1, UPGRADE_FROM + 1] {
+            let text = format!("upgrade_from: {protocol}");
+            let error = read_as(&text, &Flags::default()).expect_err("no node starts on that protocol");
+            let expected = format!("expected {UPGRADE_FROM}, the protocol of the previous release");
+            assert!(error.contains(&expected), "{error}");
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
 use crate::plan::{Plan, bounds};
 use crate::setup::client::RETRY_CREDENTIALS;
 use crate::setup::client::{ADDRESS_MAX, Input};
-use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
+use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM, Workload};
 
 fn time() -> Value {
     json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"})
@@ -207,9 +207,9 @@ fn schema() -> Value {
         ),
         (
             "upgrade_from",
-            integer(UPGRADE_FROM_MIN, UPGRADE_FROM_MAX),
-            "The protocol that nodes start on in a plan with `upgrade` faults; \
-             by default 3, or 4 for `rate-shares` and 8 for `draws`.",
+            integer(UPGRADE_FROM, UPGRADE_FROM),
+            "The protocol that nodes start on in a plan with `upgrade` faults. \
+             Only that of the previous release is accepted, and it is the default.",
         ),
         (
             "drain_delay",

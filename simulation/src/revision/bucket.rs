@@ -10,7 +10,6 @@ use config::cost::Cost;
 use config::quota::{KeyPart, Limit, Quota, QuotaKind};
 use config::route::Route;
 use http::HeaderMap;
-use state::key::is_per_origin;
 
 use crate::history::event::Request;
 use crate::history::request::Token;
@@ -171,11 +170,6 @@ pub fn charged_keys<'e>(
 }
 
 impl Bucket {
-    /// Whether the gateway's key for it changes when the cluster switches to protocol 4.
-    pub fn is_rekeyed_by_upgrade(&self) -> bool {
-        self.key.iter().any(|(part, _)| is_per_origin(part))
-    }
-
     /// `None` if the quota is not keyed by tenant.
     pub fn tenant(&self) -> Option<&str> {
         self.key.iter().find(|(part, _)| *part == KeyPart::Tenant).map(|(_, tenant)| tenant.as_str())

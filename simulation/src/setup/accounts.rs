@@ -105,8 +105,6 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
     }
     let count = usize::try_from(random.within(PARTS_MIN..=PARTS_MAX)).expect("a small number");
 
-    // A cluster that starts on the previous protocol gets its quotas after the upgrade.
-    let is_upgraded = machines.nodes <= 3 && random.one_in(8);
     let period = format!("period: {}{zone}", boundary.period);
     let mut generator = Generator {
         random,
@@ -128,11 +126,7 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
     }
 
     let Generator { document, mut random, .. } = generator;
-    let mut gateway = Vec::new();
-    if is_upgraded {
-        gateway.push(document.without_quotas());
-    }
-    gateway.extend((0..REVISIONS).map(|_| document.with_quotas(boundary.billing_anchor, &mut random)));
+    let gateway = (0..REVISIONS).map(|_| document.revision(boundary.billing_anchor, &mut random)).collect();
     Setup { start, gateway, clients: document.clients, ..machines }
 }
 
@@ -153,17 +147,13 @@ struct Document {
     quotas: String,
     /// The limits that the plans `free` and `gold` override.
     plans: [Vec<String>; 2],
-    /// Each route's name and upstream, and its settings that need quotas.
+    /// Each route's name and upstream, and its other settings.
     routes: Vec<(&'static str, &'static str, String)>,
     clients: Vec<ClientPlan>,
 }
 
 impl Document {
-    fn without_quotas(&self) -> Revision {
-        self.revision("", false)
-    }
-
-    fn with_quotas(&self, billing_anchor: Option<&str>, random: &mut Random) -> Revision {
+    fn revision(&self, billing_anchor: Option<&str>, random: &mut Random) -> Revision {
         let [free, gold] = self.plans.each_ref().map(|limits| limits.join(", "));
         let plan = *random.pick(&["free", "standard", "standard", "gold"]);
         let anchor = billing_anchor.map(|date| format!(", billing_anchor: \"{date}\"")).unwrap_or_default();
@@ -183,10 +173,7 @@ models:{models}
 ",
             self.quotas
         );
-        self.revision(&sections, true)
-    }
 
-    fn revision(&self, sections: &str, has_quotas: bool) -> Revision {
         let timeouts = "response_timeout: 4s, body_idle_timeout: 4s, connect_timeout: 1s";
         let mut text = format!(
             "upstreams:
@@ -201,11 +188,10 @@ issuers:
         );
 
         for (name, upstream, settings) in &self.routes {
-            let settings = if has_quotas { format!(", {settings}") } else { String::new() };
             let access = "access: {issuers: [dev]}";
             writeln!(
                 text,
-                "  - {{name: {name}, match: {{path: /{name}}}, upstream: {upstream}, {access}{settings}}}"
+                "  - {{name: {name}, match: {{path: /{name}}}, upstream: {upstream}, {access}, {settings}}}"
             )
             .expect("into a String");
         }

@@ -10,8 +10,6 @@
 //! ```
 //! The refill is slow, so a single token that is both drawn and granted exceeds the bound.
 
-use config::protocol::Feature;
-
 use super::Setup;
 use super::client::{ClientPlan, Spread};
 use super::rate_shares::client;
@@ -47,5 +45,5 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         let during_ms = Some((from_ms, from_ms + for_ms));
         clients.push(ClientPlan { during_ms, ..client(tenant, SURGE_EVERY_MS, spread, &mut random) });
     }
-    Setup { gateway, clients, upgrade_from: u64::from(Feature::Draws.since() - 1), ..machines }
+    Setup { gateway, clients, ..machines }
 }

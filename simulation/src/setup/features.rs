@@ -13,11 +13,9 @@ mod rate_limits;
 mod tcp_routes;
 mod upstream_failures;
 
-use config::protocol::{self, ProtocolVersion};
-
 use self::draft::Draft;
-use super::{Setup, UPGRADE_FROM_MAX};
-use crate::faults::{Fault, FaultKind};
+use super::Setup;
+use crate::faults::Fault;
 use crate::machine::random::Random;
 
 struct Feature {
@@ -30,8 +28,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 23] = [
-    Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
+const FEATURES: [Feature; 22] = [
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
     Feature { name: "costly route", one_in: 3, add: rate_limits::add_costly_route },
@@ -60,14 +57,13 @@ const FEATURES: [Feature; 23] = [
 ];
 
 impl Setup {
-    /// Adds the features of a seed to a workload that has these `faults`. Returns the features' own faults.
-    pub fn add_features(&mut self, seed: u64, faults: &[Fault]) -> Vec<Fault> {
-        let has_upgrades = faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }));
+    /// Adds the features of a seed to a workload. Returns the features' own faults.
+    pub fn add_features(&mut self, seed: u64) -> Vec<Fault> {
         let mut draft = Draft::new(self.clone());
         for feature in &FEATURES {
             let mut random = Random::new(seed, &format!("feature: {}", feature.name));
             if random.one_in(feature.one_in)
-                && let Some(extended) = feature.added_to(&draft, has_upgrades, &mut random)
+                && let Some(extended) = feature.added_to(&draft, &mut random)
             {
                 draft = extended;
             }
@@ -76,33 +72,14 @@ impl Setup {
         *self = draft.setup;
         draft.faults
     }
-
-    /// The keys of the first revision that nodes reject before their upgrade.
-    fn keys_that_need_upgrade(&self) -> Vec<&'static str> {
-        let protocol = u16::try_from(self.upgrade_from).expect("a protocol version");
-        let first = &self.gateway[0];
-        let mut keys = first.source.keys_newer_than(protocol);
-        if first.connection_limit().is_some() && !protocol.supports(protocol::Feature::TcpRoutes) {
-            keys.push("tcp_routes");
-        }
-        keys
-    }
 }
 
 impl Feature {
-    fn added_to(&self, draft: &Draft, has_upgrades: bool, random: &mut Random) -> Option<Draft> {
+    fn added_to(&self, draft: &Draft, random: &mut Random) -> Option<Draft> {
         let mut extended = draft.clone();
         (self.add)(&mut extended, random)?;
-
-        let can_start = !has_upgrades || extended.setup.keys_that_need_upgrade().is_empty();
-        can_start.then_some(extended)
+        Some(extended)
     }
-}
-
-/// Workloads upgrade from the protocol before their situation, but most clusters come from the last release.
-fn upgrade_from_last_release(draft: &mut Draft, _: &mut Random) -> Option<()> {
-    draft.setup.upgrade_from = UPGRADE_FROM_MAX;
-    Some(())
 }
 
 #[cfg(test)]
@@ -118,7 +95,7 @@ mod tests {
             .map(|it| Draft::new(it.setup(0, None)));
         for feature in &FEATURES {
             let changes = |draft: &Draft| {
-                let extended = feature.added_to(draft, false, &mut Random::new(0, feature.name));
+                let extended = feature.added_to(draft, &mut Random::new(0, feature.name));
                 extended.is_some_and(|extended| extended.setup != draft.setup)
             };
             assert!(drafts.iter().any(changes), "{}", feature.name);
@@ -131,7 +108,7 @@ mod tests {
         let mut draft = Draft::new(plan.setup.clone());
         let need_other_workload = ["credit before overage", "renewed credentials"];
         for feature in FEATURES.iter().filter(|feature| !need_other_workload.contains(&feature.name)) {
-            let extended = feature.added_to(&draft, false, &mut Random::new(0, feature.name));
+            let extended = feature.added_to(&draft, &mut Random::new(0, feature.name));
             draft = extended.unwrap_or_else(|| panic!("{}", feature.name));
         }
 
@@ -143,23 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_await_an_upgrade_get_no_newer_feature() {
-        let draft = Draft::new(Workload::Draws.setup(0, None));
-        let feature = FEATURES.iter().find(|feature| feature.name == "auth service").expect("it is listed");
-        let fits = |draft: &Draft, has_upgrades| {
-            feature.added_to(draft, has_upgrades, &mut Random::new(0, feature.name)).is_some()
-        };
-        let recent = Draft::new(Setup { upgrade_from: UPGRADE_FROM_MAX, ..draft.setup.clone() });
-
-        assert!(fits(&draft, false) && fits(&recent, true));
-        assert!(!fits(&draft, true));
-    }
-
-    #[test]
     fn surges_use_both_the_cheap_and_the_costly_route() {
         let uses_both = |seed: u64| {
             let mut setup = Workload::RateShares.setup(seed, None);
-            setup.add_features(seed, &[]);
+            setup.add_features(seed);
             let has_surge =
                 |route: &str| setup.clients.iter().any(|it| it.during_ms.is_some() && it.route == route);
             has_surge("jobs") && has_surge("bulk")

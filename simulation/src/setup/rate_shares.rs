@@ -10,8 +10,6 @@
 //! exceeds the bound. One tenant surges just after the last node fails, and the other about when that node's
 //! shares expire. Both surge again after the faults.
 
-use config::protocol::Feature;
-
 use super::Setup;
 use super::client::{ClientPlan, Spread};
 use super::targeted::{self, document};
@@ -50,7 +48,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
             clients.push(ClientPlan { during_ms, ..client(tenant, SURGE_EVERY_MS, spread, &mut random) });
         }
     }
-    Setup { gateway, clients, upgrade_from: u64::from(Feature::RateShares.since() - 1), ..machines }
+    Setup { gateway, clients, ..machines }
 }
 
 pub(super) fn client(tenant: &str, every_ms: u64, spread: Spread, random: &mut Random) -> ClientPlan {

@@ -24,7 +24,7 @@ use crate::revision::Revision;
 use crate::revision::costs::CostSources;
 use crate::revision::substitutions::IP_RESTRICTIONS;
 use crate::setup::client::ClientPlan;
-use crate::setup::{BalancerPlan, Setup, UPGRADE_FROM_MIN};
+use crate::setup::{BalancerPlan, Setup};
 use crate::text;
 
 /// 2027-01-15T12:10:00Z. No day or month starts in the minutes after it, in any time zone.
@@ -346,7 +346,6 @@ fn setup(arguments: &Arguments, revision: &Revision, clients: Vec<ClientPlan>) -
         snapshot_after: 20_000,
         bounds: ShrunkSizes::new(),
         start: START,
-        upgrade_from: UPGRADE_FROM_MIN,
         drain_delay_ms: arguments.drain_delay_ms,
         load_balancer: Some(balancer),
         gateway: vec![revision.clone()],

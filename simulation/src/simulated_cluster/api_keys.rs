@@ -94,7 +94,7 @@ impl Operator {
                     self.recorder.count(count, 1);
                     return Some(unconfirmed);
                 }
-                // The node has not joined yet, or the cluster has an older protocol.
+                // The node has not joined yet.
                 Err(error) if matches!(error.status(), Some(404 | 409)) => break,
                 Err(error) if matches!(error.status(), Some(400..=499)) => {
                     panic!("the API key of {tenant} was not stopped: {error}")

@@ -6,6 +6,7 @@ use config::node::NodeFile;
 
 use super::SimulatedCluster;
 use crate::machine::addresses::{ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, HostNumber, SECRET_FILE};
+use crate::setup::UPGRADE_FROM;
 
 /// The folder of node files.
 const FOLDER: &str = "/etc";
@@ -40,7 +41,7 @@ impl SimulatedCluster {
         let peers = if peers.is_empty() { String::new() } else { format!("  peers:\n{peers}") };
 
         let version = if self.older.contains(&number) {
-            format!("  protocol_max: {}\n", self.plan.setup.upgrade_from)
+            format!("  protocol_max: {UPGRADE_FROM}\n")
         } else {
             String::new()
         };

@@ -198,7 +198,7 @@ impl<'b> Account<'b> {
 
     /// The most that `on_crash: forgive` lets it spend again.
     pub fn forgiven_max(&self) -> u128 {
-        if !self.key.may_forgive_crashes() {
+        if !self.key.forgives_crashes() {
             return self.released_max();
         }
         let in_requests: u128 = self.possible().map(|it| it.booking.lost_max).sum();
@@ -207,7 +207,7 @@ impl<'b> Account<'b> {
 
     /// The most that it or its credit has released of what absent nodes held. They may still report its cost.
     pub fn released_max(&self) -> u128 {
-        if !self.key.may_forgive_crashes() && self.key.credits().is_empty() {
+        if !self.key.forgives_crashes() && self.key.credits().is_empty() {
             return 0;
         }
         self.key.history.possible_absences().map(|minute| self.held_max(Interval::at(minute.from))).sum()

@@ -172,7 +172,7 @@ fn count_scripted_responses(books: &Books<'_>, coverage: &mut Coverage) {
 
 pub(super) fn check_waivers(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, reading) in readings(books) {
-        if account.key.may_forgive_crashes() {
+        if account.key.forgives_crashes() {
             continue;
         }
         let waived_max = account.possible().map(|entry| entry.booking.waived_max).sum();

@@ -35,7 +35,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
     for after @ (at, row) in history.current_rows.iter().chain(&history.rows) {
         let Some(before) = previous.insert(&row.id, after) else { continue };
         let Some(account) = books.account_of(row) else { continue };
-        if before.0 > *at || before.0.saturating_sub(READ_WITHIN_NS) < history.billing_from {
+        if before.0 > *at {
             continue;
         }
         check_step(&account, before, after, coverage)?;

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use api::usage::UsageRow;
 use config::amount::Decimal;
-use config::protocol::Feature;
-use config::quota::{KeyPart, Mode, OnQuorumLoss, Quota};
+use config::period::PeriodKind;
+use config::quota::{KeyPart, Mode, OnCrash, OnQuorumLoss, Quota};
 
 use super::account::Account;
 use super::booking::Booking;
@@ -313,20 +313,6 @@ fn is_stable<'h>(history: &'h History, quota: &'h Quota) -> bool {
     overflowing.chain([quota]).all(is_unchanged)
 }
 
-/// Whether the tenant's anchor may have changed before protocol 6, where that starts a new period.
-fn may_be_renewed(history: &History, quota: &str, tenant: &str) -> bool {
-    let has_quota = |revision: usize| history.setup.gateway[revision].quota(quota).is_some();
-    let from = if has_quota(0) {
-        0
-    } else {
-        let added = history.revisions().windows().find(|window| has_quota(window.revision));
-        added.and_then(|window| window.active).unwrap_or(0)
-    };
-
-    let until = history.billing_from;
-    from < until && history.anchors(tenant, Interval { from, until }).len() > 1
-}
-
 impl<'h> Key<'h> {
     /// `None` if the key is not checked.
     fn new(history: &'h History, bucket: &Bucket, rows: &[&UsageRow]) -> Option<Self> {
@@ -336,7 +322,7 @@ impl<'h> Key<'h> {
 
         let mut with_quota = gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
         let is_plain = with_quota.all(|revision| revision.is_plain(&bucket.quota));
-        if is_plain || !is_stable(history, quota) || may_be_renewed(history, &bucket.quota, tenant) {
+        if is_plain || !is_stable(history, quota) {
             return None;
         }
 
@@ -365,9 +351,13 @@ impl<'h> Key<'h> {
         self.quota.mode == Mode::Enforce
     }
 
-    /// Prepaid credit without `on_crash` forgives only once the cluster has the protocol for that.
-    pub fn may_forgive_crashes(&self) -> bool {
-        self.quota.forgives_crashes(Feature::CreditPledges.since())
+    /// Without `on_crash`, only a customer's prepaid credit forgives.
+    pub fn forgives_crashes(&self) -> bool {
+        let Quota { on_crash, period, key, .. } = self.quota;
+        match on_crash {
+            Some(on_crash) => *on_crash == OnCrash::Forgive,
+            None => *period == Some(PeriodKind::Never) && key.iter().any(KeyPart::is_authenticated),
+        }
     }
 
     /// The lowest and the highest limit that may have been effective between these instants.

@@ -31,7 +31,7 @@ struct Billed<'b> {
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     check_readings(books, coverage)?;
-    if books.history.audited.is_none() || !books.history.has_newest_protocol() {
+    if books.history.audited.is_none() {
         return Ok(());
     }
 
@@ -166,7 +166,7 @@ fn check_loss(credit: &Billed<'_>, quotas: &[&Billed<'_>]) -> Result<(), Finding
     let entries = || quotas.iter().flat_map(|quota| &quota.key.entries).chain(&key.entries);
 
     // What local shares have admitted beyond the limit is lost too.
-    let may_deduct_crash = !key.history.disruptions.crashes.is_empty() && !key.may_forgive_crashes();
+    let may_deduct_crash = !key.history.disruptions.crashes.is_empty() && !key.forgives_crashes();
     if may_deduct_crash || entries().any(|entry| entry.may_be_local) {
         return Ok(());
     }

@@ -72,12 +72,10 @@ fn count_long_requests(books: &Books<'_>, account: &Account<'_>, row: &UsageRow,
 
 /// When the period and the requests that can delay its row have ended.
 fn finished(books: &Books<'_>, account: &Account<'_>) -> TrueNs {
-    // Before protocol 6, a node reports the end of a period for all of its accounts at once.
-    let is_shared = account.ended() < books.history.billing_from;
     let delaying = books.keys.values().flat_map(|key| {
         let is_own = key.bucket == account.key.bucket;
         // A request that a local share has admitted has no lease, so its node cannot settle any account.
-        key.entries.iter().filter(move |entry| is_shared || is_own || entry.may_be_local)
+        key.entries.iter().filter(move |entry| is_own || entry.may_be_local)
     });
     let earlier = delaying.filter(|entry| entry.steps.start() <= account.steps().end());
     earlier.map(|entry| entry.finished).fold(account.ended(), TrueNs::max)

@@ -11,15 +11,12 @@ use crate::machine::clock::{MS_NS, TrueNs};
 const REGULAR_MINUTE_NS: TrueNs = 50_000 * MS_NS;
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    if !books.history.has_newest_protocol() {
-        return Ok(());
-    }
     check_losses(books, coverage)?;
     check_reservations(books, coverage)
 }
 
 fn check_losses(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    for account in books.accounts().filter(|account| account.key.may_forgive_crashes()) {
+    for account in books.accounts().filter(|account| account.key.forgives_crashes()) {
         // What local shares have admitted beyond the limit is lost too.
         if account.possible().any(|entry| entry.may_be_local) {
             continue;
@@ -53,7 +50,7 @@ fn check_reservations(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), 
                 && history.disruptions.is_healthy(minute.from, *at)
         });
         let Some(account) = books.account_of(row) else { continue };
-        if !follows_healthy_minute || !account.key.may_forgive_crashes() {
+        if !follows_healthy_minute || !account.key.forgives_crashes() {
             continue;
         }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::usage::UsageRow;
-use config::protocol::Feature;
 use config::route::Access;
 
 use super::abandoned::{self, HangBounds};
@@ -29,10 +28,6 @@ const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
 
 /// No node becomes absent in a shorter calendar minute, even by a fast clock.
 const MISSED_MINUTE_MIN_NS: TrueNs = 20_000 * MS_NS;
-
-/// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their
-/// anchor.
-const BILLING_PROTOCOL: u64 = Feature::Billing.since() as u64;
 
 /// One request, as its client and the upstreams saw it.
 pub struct Trace {
@@ -124,8 +119,6 @@ pub struct History {
     pub backlog: Backlog,
     /// By change and quota: the end of the closed period in each response.
     pub closed_ends: BTreeMap<(u64, String), Vec<i64>>,
-    /// When the cluster switched to [`BILLING_PROTOCOL`], or [`NEVER`].
-    pub billing_from: TrueNs,
     audit_began: TrueNs,
     /// When the audit began, if it has ended.
     pub audited: Option<TrueNs>,
@@ -151,7 +144,6 @@ impl History {
             tenant_changes: BTreeMap::new(),
             backlog: Backlog::default(),
             closed_ends: BTreeMap::new(),
-            billing_from: if plan.has_upgrades() { NEVER } else { 0 },
             audit_began: 0,
             audited: None,
             limits: LimitChanges::new(plan, Slack::NONE),
@@ -193,9 +185,6 @@ impl History {
             Event::AdjustmentAccepted { id } => self.adjustment(*id).accepted = at,
             Event::VoidSent { id } => self.adjustment(*id).void_sent = at,
             Event::VoidAccepted { id, amount } => self.adjustment(*id).voided.push((at, amount.clone())),
-            Event::ProtocolSwitched { protocol: BILLING_PROTOCOL.. } => {
-                self.billing_from = self.billing_from.min(at)
-            }
             Event::PeriodClosed { id, quota, end } => {
                 self.closed_ends.entry((*id, quota.clone())).or_default().push(period::parse(Some(end)));
             }
@@ -251,11 +240,6 @@ impl History {
 
     pub fn revisions(&self) -> &ActiveRevisions {
         self.limits.revisions()
-    }
-
-    /// Whether the whole run had the newest protocol.
-    pub fn has_newest_protocol(&self) -> bool {
-        self.billing_from == 0
     }
 
     /// The calendar minutes that began and ended during the run.

@@ -8,10 +8,6 @@ use crate::revision::Revision;
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
-    if !history.has_newest_protocol() {
-        return Ok(());
-    }
-
     let revisions = &history.setup.gateway;
     let mut is_full = false;
     for trace in &history.traces {

@@ -75,7 +75,7 @@ fn may_lack_room(key: &Key<'_>, trace: &Trace, why: &str, spent: &mut Spent) -> 
 fn is_backed_by_credit(books: &Books<'_>, key: &Key<'_>) -> bool {
     let credits = key.credits();
     let mut credits = credits.iter().filter_map(|credit| books.keys.get(credit));
-    books.history.has_newest_protocol() && credits.all(|credit| credit.quota.overdraft == key.quota.overdraft)
+    credits.all(|credit| credit.quota.overdraft == key.quota.overdraft)
 }
 
 /// The least that an account has left beside a request that was decided by `until`. `None` if the request may
@@ -129,7 +129,6 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
 
     // Credit has no draws, and running nodes return its prefetch for a request that needs it.
     let is_spare_returned = account.key.quota.period == Some(PeriodKind::Never)
-        && history.has_newest_protocol()
         && history.disruptions.is_complete(recently, ended);
     let spare = if is_spare_returned { 0 } else { account.spare_max() };
     spare + in_progress.map(|other| other.booking.reserved).sum::<u128>() > room

@@ -150,7 +150,7 @@ impl Subscription<'_> {
             }
         }
 
-        let may_forgive = key.may_forgive_crashes() || !key.credits().is_empty();
+        let may_forgive = key.forgives_crashes() || !key.credits().is_empty();
         let may_spend_twice = may_forgive && key.history.possible_absences().next().is_some();
         if !key.is_enforced() || key.has_schedule() || may_spend_twice {
             return Ok(());

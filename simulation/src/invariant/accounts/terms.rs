@@ -97,7 +97,7 @@ pub(super) fn check_terms(books: &Books<'_>, coverage: &mut Coverage) -> Result<
             .revisions()
             .between(last.from, *at)
             .any(|number| history.setup.gateway[number].quota(&key.bucket.quota).is_none());
-        if key.quota.key != [KeyPart::Tenant] || is_removed || last.from < history.billing_from {
+        if key.quota.key != [KeyPart::Tenant] || is_removed {
             continue;
         }
 
@@ -183,13 +183,6 @@ pub(super) fn check_overage(books: &Books<'_>, coverage: &mut Coverage) -> Resul
 /// How much of `billed` may be overage, in a row that was read at `at`.
 fn expected_overage(account: &Account<'_>, at: TrueNs, row: &UsageRow, billed: u128) -> Bounds {
     let key = account.key;
-    // Before protocol 6, a shadow quota books every request that it would have rejected as overage.
-    if !key.is_enforced()
-        && account.possible().any(|entry| entry.is_certain && entry.trace.sent < key.history.billing_from)
-    {
-        return Bounds::up_to(billed);
-    }
-
     let terms = key.terms(Interval { from: account.began(), until: at }, account.lifetime());
     let allows_overage = |terms: &Terms<'_>| terms.included.is_some() || !key.is_enforced();
 

@@ -40,12 +40,10 @@ fn left(account: &Account<'_>, grant: &AdjustmentTrace, amount: u128, during: In
     for other in account.grants().filter(|other| other.adjustment.id != grant.adjustment.id) {
         let granted = account.grant_amount(other).unwrap_or(0);
         let voided = account.voided(other);
-        // Grants from before protocol 6 are ordered only by their minute.
-        let is_unordered = other.sent.max(grant.sent) < account.key.history.billing_from;
-        if other.accepted < grant.sent && account.has(other) && !is_unordered {
+        if other.accepted < grant.sent && account.has(other) {
             spent_first.min += granted - voided.max;
         }
-        if other.sent <= grant.accepted || is_unordered {
+        if other.sent <= grant.accepted {
             let is_voided = other.voided.first().is_some_and(|(at, _)| *at < during.from);
             spent_first.max += granted - if is_voided { voided.min } else { 0 };
         }

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use config::quota::Limit;
-use state::allowance::allowance;
 use state::draws::{draw_size, refill_pending, refill_within};
+use state::rate_shares::share_limit;
 use state::times::{DRAWS_REPORTED_EVERY, HOLD_MAX, TICK, ns};
 
 use crate::machine::clock::{MS_NS, TrueNs};
@@ -119,8 +119,7 @@ impl Margin<'_> {
         if self.has_rate_shares() { self.limit.burst / 8 } else { 0 }
     }
 
-    /// The limits that had an allowance in older protocols have rate shares.
     fn has_rate_shares(&self) -> bool {
-        allowance(&self.limit).is_some()
+        share_limit(&self.limit, 1).is_some()
     }
 }

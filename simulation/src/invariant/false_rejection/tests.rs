@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::faults::panic_points::ACCOUNTS;
-use crate::invariant::limit_changes::testing::{S, apply, plan_with, request, upgrading};
+use crate::invariant::limit_changes::testing::{S, apply, plan_with, request};
 
 /// Revisions become active at 10 s, 20 s, …. The last of `count` requests at `at` gets 429.
 fn check(plan: &Plan, count: u64, at: TrueNs) -> Verdict {
@@ -39,7 +39,6 @@ fn a_raise_that_adds_nothing_is_detected() {
     assert!(check(&plan, 6, 13 * S).is_err());
     assert_eq!(check(&plan, 6, 11 * S), Ok(()), "the node may repeat a rejection");
     assert_eq!(check(&plan, 251, 13 * S), Ok(()), "faults may have lost the rest");
-    assert_eq!(check(&upgrading(plan), 6, 13 * S), Ok(()), "protocol 3 adds nothing");
 }
 
 #[test]
