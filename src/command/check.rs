@@ -9,7 +9,7 @@ use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::cost::Cost;
 use config::diagnostic::{Severity, render, render_at};
-use config::gateway::GatewayConfiguration;
+use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
 use config::ids::QuotaName;
 use config::suppression::{self, Suppressions};
 use loader::input::Input;
@@ -110,13 +110,14 @@ fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> St
     const MESSAGE: &str = "a crash deducts the reservations of open requests from this quota, so its credit \
                            pays sooner; set `on_crash: forgive`, or `on_crash: deduct` to accept that";
     let suppressions = Suppressions::read(text, &document.routes);
+    let written = quotas_with_written_deduct(text);
 
     let mut warnings = String::new();
     for quota in &document.quotas {
         if !quota.unit.is_money() || quota.overflow.is_none() || !has_reservations(document, &quota.name) {
             continue;
         }
-        if quota.on_crash.is_some() || quota.forgives_crashes(state::PROTOCOL_MAX) {
+        if quota.forgives_crashes(state::PROTOCOL_MAX) || written.contains(&quota.name.to_string()) {
             continue;
         }
 

@@ -509,7 +509,7 @@ fn a_team_cannot_redirect_the_service_of_an_issuer() {
 
 #[test]
 fn a_team_cannot_forge_a_header_that_the_service_of_an_issuer_supplies() {
-    let active = with_service("vault").replace("{issuers: main, tell", "{issuers: accounts, tell");
+    let active = with_service("vault").replace("{issuers: main, identity", "{issuers: accounts, identity");
     let active = format!("teams: {{pay: {{upstreams: shop}}}}{active}");
     let keys = "match: {path: /pay}, access: public, upstream: shop, headers: {request: {set: {x-org: a}}}";
     assert_verdict(&active, &with_route(&active, keys), "identity header \"x-org\"");
