@@ -19,6 +19,8 @@ RUNNERS = ["tests/third_party/guides.py", "tests/third_party/quickstart.py"]
 YAML_BLOCK = re.compile(r"^```yaml\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 TOP_LEVEL_KEY = re.compile(r"^(\w+):", re.MULTILINE)
 TIMEOUT_SECONDS = 120
+# The changelog's upgrade steps that apply to a documented configuration: the release's text, and its replacement.
+UPGRADE_STEPS = {", protocol_max: 4}": "}"}
 
 
 def extract(release: str, tree: Path) -> None:
@@ -39,6 +41,8 @@ def documented_configurations(tree: Path) -> Iterator[tuple[str, str]]:
     """The position and content of each complete gateway or node file that the guides' runner does not check."""
     for page in [tree / "README.md", *sorted(tree.glob("docs/**/*.md"))]:
         text = page.read_text()
+        for old, new in UPGRADE_STEPS.items():
+            text = text.replace(old, new)
         start = text.index("```console") if page.parent.name == "guides" else 0
 
         for block in YAML_BLOCK.finditer(text, start):
