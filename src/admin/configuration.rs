@@ -218,6 +218,7 @@ pub async fn apply(
 
     let view = admin.replica.view();
     let read = move || {
+        let body = config::encoding::decode(body.as_bytes()).map_err(AdminRejection::invalid)?;
         let secret_warning = misplaced_secrets::in_configuration(&view.keyring, &body);
         let mut source = VerifiedSource::from_request(body, is_parsed)?;
         if keeps_keys {

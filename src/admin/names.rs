@@ -203,7 +203,7 @@ pub fn imported_tenants(content: BodyContent, body: &[u8]) -> Vec<String> {
         return keys.into_iter().filter_map(|key| key.tenant).collect();
     }
 
-    let tree = yaml::read_all(&String::from_utf8_lossy(body)).map(|tree| tree.value);
+    let tree = yaml::read_all(&config::encoding::decode(body).unwrap_or_default()).map(|tree| tree.value);
     let Ok(yaml::Value::Map(sections)) = tree else { return Vec::new() };
     let tenants = sections.into_iter().find(|(key, _)| key.text == "tenants");
     let Some(yaml::Value::Map(tenants)) = tenants.map(|(_, node)| node.value) else { return Vec::new() };

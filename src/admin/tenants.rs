@@ -43,6 +43,7 @@ pub async fn set(
     Query(query): Query<DryRunQuery>,
     body: String,
 ) -> Result<Json<TenantsSet>, AdminRejection> {
+    let body = config::encoding::decode(body.as_bytes()).map_err(AdminRejection::invalid)?;
     let import = offload(&admin, move |context| prepare::replace(context, &body)).await?;
     commit_import(&admin, import, query.dry_run).await
 }

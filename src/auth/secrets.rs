@@ -3,10 +3,11 @@
 //! A gateway configuration contains no secret, only its fingerprint, by which nodes detect that their secrets
 //! differ.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use config::encoding::{decode, normalize_pem};
+use config::encoding::{BadEncoding, as_text, normalize_pem};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Key, KeyMaterial, SecretSource};
 use gateway_io::unusable::Unusable;
@@ -30,6 +31,8 @@ pub enum SecretError {
     FileMissing { path: PathBuf },
     #[error("secret variable {name}: not set; set it in the environment of every node")]
     VariableMissing { name: String },
+    #[error(transparent)]
+    Encoding(BadEncoding),
     #[error("secret file {file}: {error}")]
     Read { file: String, error: io::Error },
     #[error("{}: {error}", describe(location))]
@@ -94,21 +97,24 @@ impl Secret {
     /// A secret whose length another party has chosen, such as an OAuth client secret.
     ///
     /// # Errors
-    /// If it is empty.
+    /// If it is empty, or UTF-32.
     pub fn of_any_length(bytes: Vec<u8>) -> Result<Self, SecretError> {
+        // This mark of UTF-32 begins like that of UTF-16, which would give a wrong secret.
+        if bytes.starts_with(b"\xFF\xFE\0\0") {
+            return Err(SecretError::Encoding(BadEncoding::Nul));
+        }
+
         let secret = Self::trimmed(bytes);
         if secret.bytes.is_empty() { Err(SecretError::Empty) } else { Ok(secret) }
     }
 
     /// Removes what editors add: one line ending, and from text a byte order mark and final blank lines.
     fn trimmed(mut raw: Vec<u8>) -> Self {
-        let text = match raw.as_slice() {
-            [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(raw.clone()).ok().filter(|text| text.is_ascii()),
-            _ => String::from_utf8(raw.clone()).ok(),
-        };
+        // Random bytes that begin like UTF-16 are a binary secret.
+        let is_utf8 = str::from_utf8(&raw).is_ok();
+        let text = as_text(&raw).filter(|text| is_utf8 || text.is_ascii()).map(Cow::into_owned);
         raw.pop_if(|last| *last == b'\n');
         let Some(text) = text else { return Self { bytes: raw, verbatim: None } };
-        let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
         // Spaces at the end of the secret's own line are part of it.
         let visible = text.trim_ascii_end().len();
         let end = text[visible..].find(['\r', '\n']).map_or(text.len(), |at| visible + at);
@@ -267,6 +273,8 @@ mod tests {
         let plain = "s".repeat(32);
         let utf16 = format!("\u{feff}{plain}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
         let utf8 = [format!("{plain}\r\n"), format!("{plain}\r"), format!("\u{feff}{plain}")];
+        let utf32 = format!("\u{feff}{plain}").chars().map(u32::from).flat_map(u32::to_le_bytes).collect();
+        assert!(matches!(Secret::from_bytes(utf32), Err(SecretError::Encoding(_))));
         for file in utf8.map(String::into_bytes).into_iter().chain([utf16]) {
             let secret = Secret::from_bytes(file.clone()).expect("long enough");
             assert_eq!(secret.expose(), plain.as_bytes());

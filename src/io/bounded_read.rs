@@ -29,7 +29,7 @@ fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     read_to_limit(file, bytes_max)
 }
 
-/// The contents of a text file, [decoded](config::encoding::decode) from any Unicode encoding.
+/// The contents of a text file, [decoded](config::encoding::decode) by its byte order mark.
 ///
 /// # Errors
 /// As [`bytes()`], or `InvalidData` if it is not text.
@@ -74,7 +74,7 @@ fn read_to_limit(reader: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
 }
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    config::encoding::decode(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    config::encoding::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub fn read_manifests(yaml: &str, default_namespace: &str) -> Result<Vec<Object>
         strict_booleans: true,
         lowercase_radix_prefixes_only: true,
     };
-    let yaml = config::yaml::tags::standardize(yaml.trim_start_matches('\u{feff}')).text;
+    let yaml = config::yaml::tags::standardize(yaml).text;
     // A snippet could show a private key.
     let documents: Vec<Json> = serde_saphyr::from_multiple_with_options(&yaml, options)
         .map_err(|error| ManifestError::Syntax(error.without_snippet().to_string()))?;

@@ -25,7 +25,7 @@ impl Suppressions {
     /// Reads the comments of `text`. `routes` are those that the paths of warnings refer to.
     pub fn read(text: &str, routes: &[Route]) -> Self {
         Self {
-            ids: text.split(['\n', '\r', '\u{feff}']).filter_map(suppressed_id).map(str::to_owned).collect(),
+            ids: text.split(['\n', '\r']).filter_map(suppressed_id).map(str::to_owned).collect(),
             route_names: routes.iter().map(|route| route.name.as_str().to_owned()).collect(),
         }
     }

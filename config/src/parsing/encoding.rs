@@ -1,39 +1,57 @@
 //! Decodes text files as editors, PowerShell and spreadsheets save them.
 
+use std::borrow::Cow;
+
 const BOM: char = '\u{feff}';
 
-/// A file that is not text in a Unicode encoding.
+/// A file that is neither UTF-8 nor UTF-16 with a byte order mark. Other encodings cannot be told apart, so
+/// none is guessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEncoding {
-    /// Legacy code pages cannot be told apart, so none is guessed.
     #[error(
-        "line {line} is not valid UTF-8 (byte 0x{byte:02X}); \
-         the file may use a legacy encoding such as Windows-1252, so save it as UTF-8"
+        "line {line} is not valid {encoding}; the file may be truncated or use a legacy encoding such as \
+         Windows-1252, so save it as UTF-8"
     )]
-    Utf8 { line: usize, byte: u8 },
-    #[error("the file starts as {encoding}, but is truncated or mixes encodings; save it as UTF-8")]
-    Wide { encoding: &'static str },
-    #[error("the file is a spreadsheet workbook or an archive, not text; save a spreadsheet as CSV")]
-    Binary,
+    Malformed { line: usize, encoding: &'static str },
+    #[error(
+        "the file has NUL bytes, so it is UTF-32, UTF-16 without a byte order mark, or binary; save it as \
+         UTF-8, and save a spreadsheet as CSV"
+    )]
+    Nul,
 }
 
-/// Decodes UTF-8, UTF-16 or UTF-32, detected as in YAML 1.2 section 5.2. Removes byte order marks, and turns
-/// CR line endings into LF.
+/// UTF-8 or UTF-16 as its byte order mark says, without that mark and otherwise unchanged. `None` for other
+/// bytes, such as those of a binary secret.
+pub fn as_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (!is_malformed).then_some(text)
+}
+
+/// Decodes a text file: UTF-8, or UTF-16 with a byte order mark. Removes byte order marks, and turns CR line
+/// endings into LF. The parsers of this workspace expect text that has been decoded here.
 ///
 /// # Errors
 /// [`BadEncoding`] for anything else.
-pub fn decode(bytes: Vec<u8>) -> Result<String, BadEncoding> {
-    let text = match bytes.as_slice() {
-        [b'P', b'K', 3, 4, ..] | [0xD0, 0xCF, 0x11, 0xE0, ..] => return Err(BadEncoding::Binary),
-        [0, 0, 0xFE, 0xFF, ..] | [0, 0, 0, 1..=0x7F, ..] => utf32(&bytes, u32::from_be_bytes)?,
-        [0xFF, 0xFE, 0, 0, ..] | [1..=0x7F, 0, 0, 0, ..] => utf32(&bytes, u32::from_le_bytes)?,
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => utf16(&bytes, u16::from_be_bytes)?,
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => utf16(&bytes, u16::from_le_bytes)?,
-        _ => utf8(bytes)?,
-    };
-    if !text.contains('\r') && !text.contains(BOM) {
-        return Ok(text);
+pub fn decode(bytes: &[u8]) -> Result<String, BadEncoding> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if text.contains('\0') {
+        return Err(BadEncoding::Nul);
     }
+
+    let text = normalize_lines(text);
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        let line = 1 + valid.matches('\n').count();
+        return Err(BadEncoding::Malformed { line, encoding: encoding.name() });
+    }
+    Ok(text)
+}
+
+fn normalize_lines(text: Cow<'_, str>) -> String {
+    if !text.contains('\r') && !text.contains(BOM) {
+        return text.into_owned();
+    }
+
     // Concatenated files have a byte order mark at the start of each part.
     let mut normalized = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
@@ -44,7 +62,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, BadEncoding> {
             c => normalized.push(c),
         }
     }
-    Ok(normalized)
+    normalized
 }
 
 /// A PEM file in the form that strict parsers need: UTF-8 with LF line endings, each boundary at the start of
@@ -52,7 +70,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, BadEncoding> {
 /// mark.
 pub fn normalize_pem(bytes: &[u8]) -> String {
     // Comments may be in a legacy encoding.
-    let text = decode(bytes.to_vec()).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+    let text = normalize_lines(encoding_rs::UTF_8.decode(bytes).0);
     let text = text.replace(BOM, "").replace("----------BEGIN ", "-----\n-----BEGIN ");
     text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
@@ -75,34 +93,6 @@ pub fn private_key_pem(bytes: &[u8]) -> Result<String, EncryptedKey> {
     if keys.peek().is_some() && keys.all(is_encrypted) { Err(EncryptedKey) } else { Ok(text) }
 }
 
-fn utf8(bytes: Vec<u8>) -> Result<String, BadEncoding> {
-    String::from_utf8(bytes).map_err(|error| {
-        let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
-        let count = |ending: u8| valid.iter().filter(|byte| **byte == ending).count();
-        BadEncoding::Utf8 { line: 1 + count(b'\n').max(count(b'\r')), byte: rest[0] }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, BadEncoding> {
-    let (units, rest) = bytes.as_chunks();
-    if !rest.is_empty() {
-        return Err(BadEncoding::Wide { encoding: "UTF-16" });
-    }
-
-    let text: Option<String> = char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect();
-    text.ok_or(BadEncoding::Wide { encoding: "UTF-16" })
-}
-
-fn utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Result<String, BadEncoding> {
-    let (units, rest) = bytes.as_chunks();
-    if !rest.is_empty() {
-        return Err(BadEncoding::Wide { encoding: "UTF-32" });
-    }
-
-    let text: Option<String> = units.iter().copied().map(unit).map(char::from_u32).collect();
-    text.ok_or(BadEncoding::Wide { encoding: "UTF-32" })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,33 +113,42 @@ mod tests {
     }
 
     #[test]
-    fn every_unicode_encoding_gives_the_same_text() {
-        for text in [TEXT.to_owned(), format!("{BOM}{TEXT}")] {
-            let encodings: [Vec<u8>; 5] = [
-                text.clone().into_bytes(),
-                text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                text.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
-                text.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
-            ];
-            for bytes in encodings {
-                assert_eq!(decode(bytes).as_deref(), Ok(TEXT));
-            }
+    fn the_byte_order_mark_chooses_the_encoding() {
+        let marked = format!("{BOM}{TEXT}");
+        let files: [Vec<u8>; 4] = [
+            TEXT.into(),
+            marked.clone().into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ];
+        for bytes in files {
+            assert_eq!(decode(&bytes).as_deref(), Ok(TEXT));
         }
     }
 
     #[test]
     fn cr_ends_a_line_and_concatenated_files_lose_their_marks() {
-        assert_eq!(decode("a\rb\r\n\u{feff}c\r".into()).as_deref(), Ok("a\nb\r\nc\n"));
+        assert_eq!(decode("a\rb\r\n\u{feff}c\r".as_bytes()).as_deref(), Ok("a\nb\r\nc\n"));
     }
 
     #[test]
     fn other_bytes_are_rejected_with_their_cause() {
         for bytes in [&b"a\nb\nZ\xFCrich"[..], b"a\r\nb\r\nZ\xFCrich", b"a\rb\rZ\xFCrich"] {
-            assert_eq!(decode(bytes.into()), Err(BadEncoding::Utf8 { line: 3, byte: 0xFC }));
+            assert_eq!(decode(bytes), Err(BadEncoding::Malformed { line: 3, encoding: "UTF-8" }));
         }
-        assert_eq!(decode(b"\xFF\xFEa\0b".into()), Err(BadEncoding::Wide { encoding: "UTF-16" }));
-        assert_eq!(decode(b"PK\x03\x04\x14\0".into()), Err(BadEncoding::Binary));
+        assert_eq!(decode(b"\xFF\xFEa\0b"), Err(BadEncoding::Malformed { line: 1, encoding: "UTF-16LE" }));
+
+        let marked = format!("{BOM}{TEXT}");
+        let files: [Vec<u8>; 5] = [
+            TEXT.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            TEXT.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
+            marked.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
+            b"PK\x03\x04\x14\0".into(),
+        ];
+        for bytes in files {
+            assert_eq!(decode(&bytes), Err(BadEncoding::Nul));
+        }
     }
 
     #[test]

@@ -140,9 +140,8 @@ fn read_one(text: &str) -> Result<Node, Diagnostic> {
     parse_document(within_limit(text, FILE_BYTES_MAX)?, NODES_MAX)
 }
 
-/// `text` without its byte order mark, unless it is too long.
+/// `text`, unless it is too long.
 fn within_limit(text: &str, bytes_max: usize) -> Result<&str, Diagnostic> {
-    let text = text.trim_start_matches('\u{feff}');
     if text.len() > bytes_max {
         let found = format!("a file of {} bytes", text.len());
         return Err(fatal(Position::START, found, format!("at most {bytes_max} bytes")));
@@ -306,7 +305,6 @@ pub(crate) fn find(tree: &Node, path: &str) -> Found {
 /// The position in `text` of the byte at `offset` of the trimmed string at `path`. If the source spells the
 /// string with numeric escapes, that may be only the position of the whole value.
 pub fn position_in_string(text: &str, tree: &Node, path: &str, offset: usize) -> Position {
-    let text = text.trim_start_matches('\u{feff}');
     let (node, found) = find_node(tree, path);
     let start = node.span.start as usize;
     let (Value::Text(string), Some(written)) = (&node.value, text.get(start..node.span.end as usize)) else {

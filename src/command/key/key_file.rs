@@ -51,7 +51,6 @@ pub(super) struct KeyFile {
 }
 
 pub(super) fn parse(text: &str) -> Result<KeyFile, KeyFileError> {
-    let text = text.trim_start_matches('\u{feff}');
     let table = Table::find(text, |name| simplified(name) == "sha256").ok_or(KeyFileError::Header)?;
 
     let mut columns = Vec::new();
@@ -138,7 +137,7 @@ mod tests {
 
     #[test]
     fn an_export_of_a_spreadsheet_or_database_is_read() {
-        let text = "\u{feff}SHA256,Name,tenant,scopes\r\nHASH1, ci ,\"Acme, Inc.\",read\r\nHASH2,app,,\r\n";
+        let text = "SHA256,Name,tenant,scopes\r\nHASH1, ci ,\"Acme, Inc.\",read\r\nHASH2,app,,\r\n";
         let keys = parsed(text).expect("it is valid");
 
         assert_eq!((keys[0].name.as_str(), keys[0].tenant.as_deref()), ("ci", Some("Acme, Inc.")));

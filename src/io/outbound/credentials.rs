@@ -93,7 +93,8 @@ pub fn read(source: &SecretSource, folder: &Path, disk: &dyn Disk) -> Result<Vec
             }
         }
     };
-    let secret = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii_end();
+    let text = config::encoding::as_text(&bytes);
+    let secret = text.as_deref().map_or(bytes.as_slice(), str::as_bytes).trim_ascii_end();
     if !(1..=SECRET_BYTES_MAX).contains(&secret.len()) || secret.contains(&b'\n') {
         return Err(invalid(source));
     }

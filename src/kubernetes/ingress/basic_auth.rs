@@ -44,6 +44,7 @@ impl BasicAuth {
         let file = self.htpasswd(object, builder)?.unwrap_or_else(|| ASSUMED_USER.to_owned());
         builder.budget.take(namespace, Portion::Half, &[(Resource::ValidationBytes, file.len())])?;
 
+        let file = config::encoding::as_text(file.as_bytes()).unwrap_or_default();
         let mut users = Vec::new();
         let mut unusable = 0;
         for (_, entry) in HtpasswdEntry::parse_file(&file) {

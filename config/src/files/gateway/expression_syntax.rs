@@ -21,7 +21,6 @@ pub(super) fn with_help(text: &str, mut error: Diagnostic) -> Diagnostic {
 
 /// Call it after the sections are read: it adds its help to their errors about the same values.
 pub(super) fn check(text: &str, tree: &Node, diagnostics: &mut Vec<Diagnostic>) {
-    let text = text.trim_start_matches('\u{feff}');
     if let Some(defaults) = tree.get("route_defaults") {
         check_route(text, defaults, "route_defaults", diagnostics);
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::encoding;
 use crate::declare::section;
 use crate::diagnostic::{Expected, Severity};
 use crate::findings::{Findings, ValuePath};
@@ -56,8 +57,10 @@ impl Users {
             return None;
         };
 
+        // A template may have pasted a whole file here.
+        let file = encoding::as_text(file.as_bytes()).unwrap_or_default();
         let mut entries = Vec::new();
-        for (line, entry) in HtpasswdEntry::parse_file(file).take(BasicAccess::USERS_MAX + 1) {
+        for (line, entry) in HtpasswdEntry::parse_file(&file).take(BasicAccess::USERS_MAX + 1) {
             match entry {
                 Ok(entry) => entries.push(entry),
                 Err(Expected { expected, help }) => {
@@ -188,7 +191,7 @@ impl HtpasswdEntry {
     /// The first line of each user, with its line number. Skips empty lines and comments.
     pub fn parse_file(file: &str) -> impl Iterator<Item = (usize, Result<Self, Expected>)> {
         let mut names = BTreeSet::new();
-        let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+        let lines = file.lines().map(str::trim).enumerate();
         lines
             .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
             .filter(move |&(_, line)| names.insert(line.split(':').next()))

@@ -41,7 +41,7 @@ pub(super) fn read(
         }
         let is_complete = line.ends_with(b"\n") || reader.skip_until(b'\n').map_err(unreadable)? > 0;
 
-        let line = String::from_utf8_lossy(&line);
+        let (line, _) = encoding_rs::UTF_8.decode_with_bom_removal(&line);
         match parse(&line) {
             Some(entry) => {
                 lines.entries += 1;
@@ -73,7 +73,6 @@ fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
 }
 
 pub(super) fn parse(line: &str) -> Option<Entry> {
-    let line = line.trim_start_matches('\u{feff}');
     if has_several_lines(line) {
         return None;
     }
