@@ -1,6 +1,7 @@
 //! Names, units, amounts and calendar periods.
 
 pub mod amount;
+pub mod date;
 pub mod ids;
 pub mod period;
 pub mod prices;

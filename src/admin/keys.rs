@@ -12,6 +12,7 @@ mod update;
 
 use std::sync::Arc;
 
+use config::date::{BadDate, DateOrTime};
 use api::keys::{
     CreateKeyRequest, FindKeyRequest, KeyChanged, KeyFound, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret,
 };
@@ -60,11 +61,10 @@ pub(crate) enum InvalidKey {
     Hash(#[from] InvalidKeyHash),
     #[error("Specify either `key` or `sha256`, not both.")]
     SecretAndHash,
-    #[error(
-        "`expires_at` must be a date after 1970, such as 2030-01-31, or a time with an offset, such as \
-         2030-01-31T00:00:00Z, not {0:?}."
-    )]
-    Expiry(String),
+    #[error("`expires_at` cannot be {text:?}: {cause}.")]
+    Expiry { text: String, cause: BadDate },
+    #[error("`expires_at` must be after 1970-01-01, not {0:?}. Leave it out if the key never expires.")]
+    ExpiryAtEpoch(String),
     #[error(transparent)]
     Scopes(#[from] InvalidScopes),
 }
@@ -324,11 +324,10 @@ fn parse_tenant(text: Option<&str>) -> Result<Option<TenantId>, InvalidKey> {
 
 /// A date without a time means the start of that day in UTC.
 fn parse_expiry(text: String) -> Result<UnixMs, InvalidKey> {
-    let time = text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}T00:00:00Z").parse());
-
-    // Some databases use the epoch for "never", while an expiry of 0 means "revoked" here.
-    match time.map(|time| time.as_millisecond()) {
-        Ok(ms @ 1..) => Ok(UnixMs(ms.unsigned_abs())),
-        _ => Err(InvalidKey::Expiry(text)),
+    match DateOrTime::parse(&text).map(DateOrTime::unix_ms) {
+        // Some databases use the epoch for "never", while an expiry of 0 means "revoked" here.
+        Ok(0) => Err(InvalidKey::ExpiryAtEpoch(text)),
+        Ok(ms) => Ok(UnixMs(ms)),
+        Err(cause) => Err(InvalidKey::Expiry { text, cause }),
     }
 }

@@ -121,8 +121,7 @@ fn render(events: &Events) -> String {
 
 /// `HH:MM:SS` in UTC.
 fn time_of_day(unix_ms: u64) -> String {
-    let (hour, minute, second) = (time::Time::MIDNIGHT + Duration::from_millis(unix_ms)).as_hms();
-    format!("{hour:02}:{minute:02}:{second:02}")
+    config::date::utc(unix_ms).map_or_default(|at| at.strftime("%H:%M:%S").to_string())
 }
 
 #[derive(Debug)]

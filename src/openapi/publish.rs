@@ -8,8 +8,6 @@ use config::response::RateLimitHeaders;
 use config::route::Route;
 use config::units::UnixS;
 use serde_json::{Map, Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::bundle::entry;
 use super::key_order::KeyOrder;
@@ -162,7 +160,5 @@ fn add(object: &mut Value, key: &str, value: Value) {
 }
 
 fn rfc3339(date: UnixS) -> Value {
-    let instant =
-        i64::try_from(u64::from(date)).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
-    instant.and_then(|instant| instant.format(&Rfc3339).ok()).into()
+    config::date::rfc3339(u64::from(date) * 1_000).into()
 }

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
@@ -330,8 +328,7 @@ fn percent(millionths: u64) -> String {
 }
 
 fn instant(unix_s: u64) -> String {
-    let instant = i64::try_from(unix_s).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
-    string(&instant.and_then(|instant| instant.format(&Rfc3339).ok()).unwrap_or_default())
+    string(&crate::date::rfc3339(unix_s * 1_000))
 }
 
 #[cfg(test)]

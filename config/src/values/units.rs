@@ -6,10 +6,9 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 pub(crate) use self::quantity::amount_per_month;
+use crate::date::DateOrTime;
 use self::quantity::{count, nanoseconds, number};
 
 /// A string that is not a valid quantity.
@@ -125,16 +124,12 @@ impl UnixS {
     /// 9999-12-31T23:59:59Z.
     const MAX: u64 = 253_402_300_799;
 
-    /// Reads a date, which means its first second in UTC, or an instant of RFC 3339.
+    /// Reads a date, which means its first second in UTC, or a time with its offset.
     ///
     /// # Errors
     /// [`BadUnit`] for anything else, including dates before 1970.
     pub fn parse(text: &str) -> Result<Self, BadUnit> {
-        let is_date = text.len() == "2026-12-31".len();
-        let whole = if is_date { format!("{text}T00:00:00Z") } else { text.to_owned() };
-        let instant = OffsetDateTime::parse(&whole, &Rfc3339).ok();
-        let seconds = instant.and_then(|instant| u64::try_from(instant.unix_timestamp()).ok());
-        seconds.and_then(|seconds| Self::try_from(seconds).ok()).ok_or_else(|| bad(text, INSTANT_RULE))
+        DateOrTime::parse(text).map(|at| Self(at.unix_ms() / 1_000)).map_err(|_| bad(text, INSTANT_RULE))
     }
 }
 

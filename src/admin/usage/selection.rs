@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
+use config::date::DateOrTime;
 use api::usage::time_of;
 use config::period::{BillingAnchor, Period, PeriodKind, TimeZone};
 use state::accounts::{AccountId, Accounts, Minute};
@@ -61,11 +62,10 @@ fn names_within(name: &str) -> Option<Range<u32>> {
         _ => (PeriodKind::Minute, name.to_owned()),
     };
 
-    let time = first.parse::<jiff::Timestamp>().ok()?;
-    let minute = Minute::try_from(time.as_second() / 60).ok()?;
+    let minute = Minute::try_from(DateOrTime::parse(&first).ok()?.unix_ms() / 60_000).ok()?;
     let period = kind.at(minute, &TimeZone::default(), None);
 
-    // The timestamp parser also accepts other spellings, such as a space in place of the `T`.
+    // The parser also accepts other spellings, such as a space in place of the `T`.
     if !period.to_string().starts_with(name) {
         return None;
     }

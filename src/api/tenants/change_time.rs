@@ -2,9 +2,8 @@
 
 use std::str::FromStr;
 
+use config::date::DateOrTime;
 use state::accounts::Minute;
-use time::format_description::well_known::{Iso8601, Rfc3339};
-use time::{OffsetDateTime, UtcOffset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeTime {
@@ -28,12 +27,8 @@ impl FromStr for ChangeTime {
         if text == "period-end" {
             return Ok(Self::PeriodEnd);
         }
-        let time =
-            OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(text, &Iso8601::DEFAULT));
-        let minute = time
-            .ok()
-            .and_then(|time| time.checked_to_offset(UtcOffset::UTC))
-            .and_then(|time| Minute::try_from(time.unix_timestamp() / 60).ok());
+        let time = DateOrTime::parse(text).ok().filter(|at| at.time.is_some());
+        let minute = time.and_then(|at| Minute::try_from(at.unix_ms() / 60_000).ok());
         minute.map(Self::At).ok_or_else(|| BadChangeTime(text.to_owned()))
     }
 }

@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 
 use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
+use config::date::DateOrTime;
 use api::tenants::DryRunQuery;
 use config::gateway::GatewayConfiguration;
 use gateway_io::note;
 use loader::input::Input;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use world::UnixMs;
 
 use super::active_configuration;
@@ -109,12 +108,7 @@ fn expired_keys(keys: &[HashedKey], now: UnixMs) -> Option<String> {
 
 /// False if `text` cannot be parsed, because the node validates it.
 fn has_passed(text: &str, now: UnixMs) -> bool {
-    // PostgreSQL writes a space before the time, and omits the minutes of the offset.
-    let text = text.replacen(' ', "T", 1);
-    let parsed = OffsetDateTime::parse(&text, &Rfc3339)
-        .or_else(|_| OffsetDateTime::parse(&format!("{text}:00"), &Rfc3339))
-        .or_else(|_| OffsetDateTime::parse(&format!("{text}T00:00:00Z"), &Rfc3339));
-    parsed.is_ok_and(|at| at.unix_timestamp_nanos() / 1_000_000 <= i128::from(now.0))
+    DateOrTime::parse(text).is_ok_and(|at| at.unix_ms() <= now.0)
 }
 
 fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
@@ -200,6 +194,8 @@ mod tests {
             (Some("1970-01-01T00:00:03Z"), false),
             (Some("1970-01-01"), true),
             (Some("1970-01-02"), false),
+            (Some("1970-01-01T00:00Z"), true),
+            (Some("1 Jan 1970"), true),
             (None, false),
         ] {
             let key = HashedKey { expires_at: expiry.map(str::to_owned), ..HashedKey::default() };

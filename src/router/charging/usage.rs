@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use config::date::DateOrTime;
 use config::gateway::GatewayConfiguration;
 use config::ids::ModelName;
-use config::period::BillingAnchor;
 use config::quota::{KeyPart, Mode, Quota};
 use config::route::Route;
 use message::named_values::parameters;
@@ -135,7 +135,7 @@ fn is_period_name(name: &str) -> bool {
         return true;
     }
 
-    // A year or a month is completed to its first date, so that the parser of anchors can validate it.
-    let is_date_with = |suffix| BillingAnchor::parse(&format!("{name}{suffix}")).is_ok();
-    ["-01-01", "-01", ""].into_iter().any(is_date_with) && !name.contains(['/', '.'])
+    // A year or a month is completed to its first date. Periods are named in one spelling only.
+    let names = |at: DateOrTime| at.time.is_some() || at.date.to_string().starts_with(name);
+    ["-01-01", "-01", ""].iter().any(|suffix| DateOrTime::parse(&format!("{name}{suffix}")).is_ok_and(names))
 }

@@ -14,7 +14,6 @@ use config::ids::{RouteName, TenantId, UpstreamName};
 use config::node::{AccessLogFile, AccessLogFormat};
 use http::{HeaderValue, Version};
 use serde::Serialize;
-use time::OffsetDateTime;
 use world::UnixMs;
 
 use super::billed::Billed;
@@ -295,15 +294,12 @@ impl Timestamp {
 
 #[cold]
 fn format_second(second: u64, format: AccessLogFormat) -> String {
-    /// The last second of the year 9999.
-    const SECOND_MAX: u64 = 253_402_300_799;
-    let at = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(second.min(SECOND_MAX));
-    let (year, month, day) = at.to_calendar_date();
-    let clock = format!("{:02}:{:02}:{:02}", at.hour(), at.minute(), at.second());
-    match format {
-        AccessLogFormat::Json => format!("{year}-{:02}-{day:02}T{clock}.000Z", u8::from(month)),
-        AccessLogFormat::Combined => format!("{day:02}/{:.3}/{year}:{clock} +0000", month.to_string()),
-    }
+    let layout = match format {
+        AccessLogFormat::Json => "%Y-%m-%dT%H:%M:%S.000Z",
+        AccessLogFormat::Combined => "%d/%b/%Y:%H:%M:%S +0000",
+    };
+    let at = config::date::utc(second.saturating_mul(1_000)).unwrap_or(jiff::civil::DateTime::MAX);
+    at.strftime(layout).to_string()
 }
 
 #[cfg(test)]

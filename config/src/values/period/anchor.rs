@@ -3,10 +3,10 @@
 use std::fmt;
 
 use jiff::civil::{Date, date};
-use jiff::tz::Offset;
-use jiff::{Timestamp, ToSpan};
+use jiff::ToSpan;
 use serde::{Deserialize, Serialize};
 
+use crate::date::{BadDate, DateOrTime};
 use super::PeriodKind;
 use crate::amount::serialized_as_string;
 use crate::diagnostic::Expected;
@@ -32,29 +32,12 @@ impl BillingAnchor {
     /// # Errors
     /// A description of the format, unless `text` is a date, or a time with an offset from UTC.
     pub fn parse(text: &str) -> Result<Self, Expected> {
-        let anchor = if text.contains(':') { Self::parse_time(text) } else { Self::parse_date(text) };
-        anchor.filter(|anchor| anchor.date.year() >= 1970).ok_or_else(|| {
-            let help = if text.contains(':') {
-                Some("a time needs its offset from UTC, as in 2026-01-31T14:30Z or 2026-01-31T15:30+01:00")
-            } else {
-                text.contains(['/', '.'])
-                    .then_some("write the year first, because the order of day and month is ambiguous")
-            };
-            Expected { expected: "a date such as 2026-01-31".to_owned(), help: help.map(str::to_owned) }
-        })
-    }
-
-    fn parse_date(text: &str) -> Option<Self> {
-        // With the year first, other separators are unambiguous.
-        let dashed = text.replace(['/', '.'], "-");
-        let date = dashed.parse::<Date>().ok().filter(|date| date.to_string() == dashed)?;
-        Some(Self { date, minute_of_day: None })
-    }
-
-    fn parse_time(text: &str) -> Option<Self> {
-        let time = Offset::UTC.to_datetime(text.parse::<Timestamp>().ok()?);
-        let minute_of_day = i16::from(time.hour()) * 60 + i16::from(time.minute());
-        Some(Self { date: time.date(), minute_of_day: Some(minute_of_day.unsigned_abs()) })
+        let DateOrTime { date, time } = DateOrTime::parse(text).map_err(|cause| Expected {
+            expected: "a date such as 2026-01-31".to_owned(),
+            help: (cause != BadDate::Invalid).then(|| cause.to_string()),
+        })?;
+        let minute_of_day = time.map(|time| i16::from(time.hour()) * 60 + i16::from(time.minute()));
+        Ok(Self { date, minute_of_day: minute_of_day.map(i16::unsigned_abs) })
     }
 
     /// The day of the month, 1 to 31. In a shorter month, the period starts on the last day.
