@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -46,12 +47,7 @@ pub enum InvalidKeyHash {
 /// See [`InvalidKeyHash`].
 pub fn parse_hash(text: &str) -> Result<KeyHash, InvalidKeyHash> {
     let digits = text.strip_prefix("\\x").unwrap_or(text);
-    let bytes: Option<Vec<u8>> = if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        (0..64).step_by(2).map(|start| u8::from_str_radix(&digits[start..start + 2], 16).ok()).collect()
-    } else {
-        STANDARD.decode(text).ok()
-    };
+    let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok().or_else(|| STANDARD.decode(text).ok());
 
     let parsed = KeyHash(bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(InvalidKeyHash::Syntax)?);
     if parsed == hash("") { Err(InvalidKeyHash::EmptySecret) } else { Ok(parsed) }

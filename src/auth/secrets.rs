@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use data_encoding::HEXLOWER;
 use config::encoding::{BadEncoding, as_text, normalize_pem};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Key, KeyMaterial, SecretSource};
@@ -152,7 +153,7 @@ impl Secret {
     /// First 16 bytes of SHA-256 in lower-case hexadecimal.
     pub fn fingerprint(&self) -> String {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, self.as_stored());
-        digest.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&digest.as_ref()[..16])
     }
 }
 

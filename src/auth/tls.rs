@@ -19,12 +19,12 @@ pub mod upstream;
 pub mod virtual_hosts;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::node::{ClientCertificate, HttpsFile, TlsVersion};
@@ -339,10 +339,7 @@ fn is_plain_name(name: &str) -> bool {
 
 /// The header value for upstreams: `sha256=HEX;cn=NAME;dns=NAME,NAME`.
 fn describe_certificate(thumbprint: &[u8], common_name: Option<&str>, names: &[&str]) -> String {
-    let mut text = String::from("sha256=");
-    // Writing to a String cannot fail.
-    let _ = thumbprint.iter().try_for_each(|byte| write!(text, "{byte:02x}"));
-
+    let mut text = format!("sha256={}", HEXLOWER.encode(thumbprint));
     if let Some(name) = common_name {
         text += &format!(";cn={name}");
     }

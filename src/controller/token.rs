@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, Patch, PatchParams};
@@ -118,7 +119,7 @@ async fn read_or_generate(secrets: &Api<Secret>, name: &str) -> Result<String, T
 
     let mut random = [0; 32];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| TokenError::Random)?;
-    let token: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let token = HEXLOWER.encode(&random);
 
     let patch = serde_json::json!({
         "metadata": {"resourceVersion": secret.metadata.resource_version},

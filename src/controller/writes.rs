@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use aws_lc_rs::digest::{SHA256, digest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -201,7 +202,7 @@ fn status(update: &StatusUpdate, version: &str) -> Write {
 fn event(event: &Event, now: &str) -> Write {
     let Event { object, uid, generation, reason, message, .. } = event;
     let hash = digest(&SHA256, format!("{object} {uid} {generation} {reason} {message}").as_bytes());
-    let hash: String = hash.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = HEXLOWER.encode(&hash.as_ref()[..12]);
 
     let namespace = if object.kind.is_namespaced() { object.namespace.as_str() } else { "default" };
     let body = json!({

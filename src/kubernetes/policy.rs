@@ -5,6 +5,7 @@ mod audiences;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use config::access::{Access, ForwardAuth};
 use config::diagnostic::{Checked, Diagnostic};
 use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions, Rules};
@@ -213,7 +214,7 @@ impl Policy {
         }
 
         let text = spec.to_string();
-        let digest = names::digest(&[&text]).map(|byte| format!("{byte:02x}")).concat();
+        let digest = HEXLOWER.encode(&names::digest(&[&text]));
         Ok(Self {
             digest,
             bytes: text.len(),

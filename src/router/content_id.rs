@@ -1,5 +1,6 @@
 //! The hash by which `apply --if-changed` recognizes a gateway configuration.
 
+use data_encoding::HEXLOWER;
 use aws_lc_rs::digest::{SHA256, digest};
 use config::gateway::GatewayConfiguration;
 use config::identity::KeyMaterial;
@@ -18,5 +19,5 @@ pub fn content_id(document: &GatewayConfiguration) -> String {
         }
     }
     let digest = digest(&SHA256, document.to_canonical_json().as_bytes());
-    digest.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&digest.as_ref()[..16])
 }

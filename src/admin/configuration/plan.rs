@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use data_encoding::HEXLOWER;
 use config::diff::{Difference, contract_differences, differences};
 use config::export::to_yaml;
 use config::gateway::GatewayConfiguration;
@@ -65,7 +66,7 @@ fn key_changes(before: &GatewayConfiguration, after: &GatewayConfiguration) -> V
 fn fingerprint(issuer: &Issuer) -> String {
     let keys = serde_json::to_value(issuer.active_keys()).unwrap_or_default().to_string();
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, keys.as_bytes());
-    let hex: String = digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = HEXLOWER.encode(&digest.as_ref()[..8]);
     format!("key material {hex}")
 }
 

@@ -8,8 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use config::encoding::normalize_pem;
 use config::listener::{HostClientCertificates, Listener};
 use gateway_io::unusable::Unusable;
@@ -86,9 +85,8 @@ impl ClientChain {
 
     /// The client's own certificate.
     pub fn leaf_pem(&self) -> String {
-        let lines = self.certificates.iter().take(1).flat_map(|leaf| leaf.chunks(48));
-        let body: String = lines.map(|line| STANDARD.encode(line) + "\n").collect();
-        format!("-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n")
+        let leaf = self.certificates.first().map_or_default(|leaf| leaf.to_vec());
+        pem::encode_config(&Pem::new("CERTIFICATE", leaf), EncodeConfig::new().set_line_ending(LineEnding::LF))
     }
 
     fn meets(&self, settings: &HostClientCertificates, now: UnixTime) -> bool {

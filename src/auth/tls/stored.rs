@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
+use data_encoding::HEXLOWER;
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::listener::{CERTIFICATE_NAME_BYTES_MAX, is_certificate_name};
@@ -167,7 +168,7 @@ fn certified_key(certificate: &StoredCertificate) -> Result<CertifiedKey, Invali
 pub fn fingerprint<'a>(certificates: impl IntoIterator<Item = &'a Blob>) -> String {
     let mut context = digest::Context::new(&digest::SHA256);
     certificates.into_iter().for_each(|der| context.update(&der.0));
-    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(context.finish().as_ref())
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use config::encoding::normalize_pem;
 use gateway_io::stream::tls_client::CertificateStore;
 use rustls::RootCertStore;
@@ -16,12 +15,15 @@ use super::stored::StoredKeys;
 
 /// The usable CA certificates of a PEM file, without its comments and private keys. Empty if there are none.
 pub fn ca_certificates(pem: &str) -> String {
+    // Stored configurations have each certificate on one line, and other bytes would be a new revision.
+    let layout = EncodeConfig::new().set_line_ending(LineEnding::LF).set_line_wrap(usize::MAX);
+
     let pem = normalize_pem(pem.as_bytes());
     let mut usable = String::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
-        let encoded = STANDARD.encode(&certificate);
+        let block = Pem::new("CERTIFICATE", certificate.to_vec());
         if RootCertStore::empty().add(certificate).is_ok() {
-            usable.extend(["-----BEGIN CERTIFICATE-----\n", &encoded, "\n-----END CERTIFICATE-----\n"]);
+            usable += &pem::encode_config(&block, layout);
         }
     }
     usable

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use config::contract::Contract;
 use config::gateway::GatewayConfiguration;
 use flate2::Compression;
@@ -38,7 +39,7 @@ pub enum LoadError {
 /// The name under which a document is stored.
 pub fn sha256(text: &str) -> String {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes());
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest.as_ref())
 }
 
 pub fn chunks(text: &str) -> Vec<ContractChunk> {

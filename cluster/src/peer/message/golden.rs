@@ -2,7 +2,7 @@
 //! `released.rs` and its data file, after which they cannot change.
 
 pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 /// The value is written as these bytes, and read from them.
