@@ -2,7 +2,7 @@
 
 use pem::{EncodeConfig, LineEnding, Pem};
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use config::identity::{
     Algorithm, ClientAuthMethod, JwkMembers, Key, KeyMaterial, LoginEndpoints, TENANT_PLACEHOLDER,
 };
@@ -191,10 +191,9 @@ pub fn pem_of(text: &str) -> Result<String, KeyError> {
 }
 
 /// As DER (SubjectPublicKeyInfo).
-fn key_of_certificate(pem: &str) -> Option<Vec<u8>> {
-    let lines = pem.lines().skip(1).take_while(|line| !line.starts_with("-----"));
-    let der = STANDARD.decode(lines.map(str::trim).collect::<String>()).ok()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+fn key_of_certificate(text: &str) -> Option<Vec<u8>> {
+    let block = pem::parse(text).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(block.contents()).ok()?;
     Some(certificate.public_key().raw.to_vec())
 }
 
@@ -350,7 +349,7 @@ mod tests {
             |x: String| pem_of(&format!(r#"{{"kty":"OKP","crv":"Ed25519","x":"{x}"}}"#)).expect("valid");
         // These bytes encode as `+/v7`.
         let key = [0xfb; 32];
-        assert_eq!(pem(STANDARD.encode(key)), pem(URL_SAFE_NO_PAD.encode(key)));
+        assert_eq!(pem(base64::engine::general_purpose::STANDARD.encode(key)), pem(URL_SAFE_NO_PAD.encode(key)));
     }
 
     #[test]
