@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
+use config::columns;
 use config::node::NodeFile;
 use state::audit::AuditEntry;
 use state::command::{Command, Member};
@@ -234,14 +235,12 @@ impl fmt::Display for Inspection {
         writeln!(f, "vote       {vote}")?;
         writeln!(f, "revision   {} committed, {} with all entries", self.revisions.0.0, self.revisions.1.0)?;
 
+        let mut rows = Vec::new();
         for member in &self.members {
             let kind = if member.voter { "voter" } else { "learner" };
-            writeln!(
-                f,
-                "member     {:<16} id {:<6} {kind:<8} {}",
-                member.name, member.raft_id.0, member.address
-            )?;
+            let id = format!("id {}", member.raft_id.0);
+            rows.push([member.name.to_string(), id, kind.to_owned(), member.address.to_string()]);
         }
-        Ok(())
+        columns::align(&rows, 0..0).iter().try_for_each(|line| write!(f, "member     {line}"))
     }
 }

@@ -41,6 +41,6 @@ pub use files::{alias, foreign_syntax, gateway, node, suppression};
 use files::{check, lint, variables};
 
 mod output;
-pub use output::{diff, edit, export, generated, redaction, reference, schema};
+pub use output::{columns, diff, edit, export, generated, redaction, reference, schema};
 
 pub mod tenants;

@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Args;
+use config::columns;
 use gateway_io::{note, print, say};
 
 pub use self::error::MutantError;
@@ -221,34 +222,30 @@ fn test(command: &str, mutant: &Mutant, scratch: &Scratch) -> Result<Searched, M
 }
 
 fn table(all: &[(&Mutant, Option<&Finding>)]) -> String {
-    let row = |cells: [&str; 6]| {
-        let [name, by, invariant, seed, runs, seconds] = cells;
-        format!("{name:<32} {by:<10} {invariant:<14} {seed:>6} {runs:>6} {seconds:>8}\n")
-    };
-
-    let mut text = row(["name", "found by", "invariant", "seed", "runs", "seconds"]);
+    let row = |cells: [&str; 6]| cells.map(str::to_owned);
+    let mut rows = vec![row(["name", "found by", "invariant", "seed", "runs", "seconds"])];
     let mut remarks = String::new();
     for (mutant, finding) in all {
         let Some(finding) = finding else {
-            text += &row([&mutant.name, "failed", "", "", "", ""]);
+            rows.push(row([&mutant.name, "failed", "", "", "", ""]));
             continue;
         };
 
         let runs = finding.runs.to_string();
         let seconds = finding.seconds.to_string();
         let Some((seed, broken)) = &finding.found else {
-            text += &row([&mutant.name, "nothing", "", "", &runs, &seconds]);
+            rows.push(row([&mutant.name, "nothing", "", "", &runs, &seconds]));
             remarks += &format!("{} survived: {}\n", mutant.name, mutant.mistake);
             continue;
         };
 
         let seed = if broken.invariant == "test" { String::new() } else { seed.to_string() };
-        text += &row([&mutant.name, mutant.search.name(), &broken.invariant, &seed, &runs, &seconds]);
+        rows.push(row([&mutant.name, mutant.search.name(), &broken.invariant, &seed, &runs, &seconds]));
         if !mutant.noticed_by.contains(&broken.invariant) {
             let expected = mutant.noticed_by.join(", ");
             remarks +=
                 &format!("{} was detected by {}, expected {expected}\n", mutant.name, broken.invariant);
         }
     }
-    text + &remarks
+    columns::align(&rows, 3..6).concat() + &remarks
 }

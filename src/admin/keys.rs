@@ -12,7 +12,6 @@ mod update;
 
 use std::sync::Arc;
 
-use config::date::{BadDate, DateOrTime};
 use api::keys::{
     CreateKeyRequest, FindKeyRequest, KeyChanged, KeyFound, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret,
 };
@@ -21,6 +20,7 @@ use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::Uri;
+use config::date::{BadDate, DateOrTime};
 use config::ids::{BadName, KeyName, PlanName, TenantId};
 use state::keyring::{ApiKey, KeyHash, KeySettings, Keyring, KeyringChange};
 use state::view::View;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use data_encoding::HEXLOWER_PERMISSIVE;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use state::keyring::{KeyHash, Keyring};
 use world::Rng;
 

@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use data_encoding::HEXLOWER;
 use config::encoding::{BadEncoding, as_text, normalize_pem};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Key, KeyMaterial, SecretSource};
+use data_encoding::HEXLOWER;
 use gateway_io::unusable::Unusable;
 use world::Disk;
 

@@ -24,10 +24,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use data_encoding::HEXLOWER;
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::node::{ClientCertificate, HttpsFile, TlsVersion};
+use data_encoding::HEXLOWER;
 use futures_util::FutureExt;
 use gateway_io::stream::read_ahead::ReadAhead;
 use gateway_io::stream::wall_clock::WallClock;

@@ -7,6 +7,7 @@ use api::operators::{
     REMOVE_OPERATOR, Role,
 };
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use config::columns;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::print::{self, Format};
@@ -111,11 +112,7 @@ impl Operator {
                 Ok(report_unconfirmed(&reply.value.unconfirmed, IF_UNCONFIRMED))
             }
             OperatorCommand::List { admin } => {
-                admin
-                    .show(format, &LIST_OPERATORS.call(), |list| {
-                        list.operators.iter().map(operator_line).collect()
-                    })
-                    .await
+                admin.show(format, &LIST_OPERATORS.call(), |list| operator_table(&list.operators)).await
             }
             OperatorCommand::Remove { name, admin } => {
                 let reply = admin.change(&REMOVE_OPERATOR.call().path(&name)).await?;
@@ -126,7 +123,11 @@ impl Operator {
     }
 }
 
-fn operator_line(operator: &OperatorInfo) -> String {
+fn operator_table(operators: &[OperatorInfo]) -> String {
+    columns::align(&Vec::from_iter(operators.iter().map(operator_row)), 0..0).concat()
+}
+
+fn operator_row(operator: &OperatorInfo) -> [String; 3] {
     let expiry =
         operator.ends_ms.map_or("never expires".to_owned(), |ms| format!("expires {}", print::date(ms)));
     let team = operator.team.as_ref().map(|team| format!("  team {team}")).unwrap_or_default();
@@ -135,21 +136,23 @@ fn operator_line(operator: &OperatorInfo) -> String {
         [] => String::new(),
         scopes => format!("  scopes {}", scopes.join(",")),
     };
-    format!("{:<20}  {:<11}  {expiry}{team}{scopes}{with}\n", operator.name, operator.role.as_str())
+    [operator.name.clone(), operator.role.as_str().to_owned(), format!("{expiry}{team}{scopes}{with}")]
 }
 
 impl Audit {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        self.admin
-            .show(format, &LIST_AUDIT_ENTRIES.call(), |trail| trail.entries.iter().map(audit_line).collect())
-            .await
+        self.admin.show(format, &LIST_AUDIT_ENTRIES.call(), |trail| audit_table(&trail.entries)).await
     }
 }
 
-fn audit_line(entry: &AuditRecord) -> String {
+fn audit_table(entries: &[AuditRecord]) -> String {
+    columns::align(&Vec::from_iter(entries.iter().map(audit_row)), 0..0).concat()
+}
+
+fn audit_row(entry: &AuditRecord) -> [String; 3] {
     let by = if entry.by.is_empty() { "-" } else { &entry.by };
     let rejection = entry.refused.as_ref().map(|reason| format!("  refused: {reason}")).unwrap_or_default();
-    format!("{:<29}  {by:<12}  {}{rejection}\n", print::date(entry.at_ms), entry.what)
+    [print::date(entry.at_ms), by.to_owned(), format!("{}{rejection}", entry.what)]
 }
 
 #[cfg(test)]
@@ -159,15 +162,15 @@ mod tests {
     #[test]
     fn operators_and_audit_entries_are_printed_on_one_line_each() {
         let anna = OperatorInfo { name: "anna".to_owned(), role: Role::Owner, ..OperatorInfo::default() };
-        assert_eq!(operator_line(&anna), "anna                  owner        never expires\n");
+        assert_eq!(operator_table(std::slice::from_ref(&anna)), "anna  owner  never expires\n");
         let anna = OperatorInfo {
             team: Some("shop".to_owned()),
             with: Some("certificate anna@example.com".to_owned()),
             ..anna
         };
-        let line = "anna                  owner        never expires  team shop  with certificate \
+        let line = "anna  owner  never expires  team shop  with certificate \
                     anna@example.com\n";
-        assert_eq!(operator_line(&anna), line);
+        assert_eq!(operator_table(&[anna]), line);
         let rejected = AuditRecord {
             at_ms: 0,
             by: "bob".to_owned(),
@@ -175,8 +178,8 @@ mod tests {
             refused: Some("no".to_owned()),
         };
         assert_eq!(
-            audit_line(&rejected),
-            "Thu, 01 Jan 1970 00:00:00 GMT  bob           POST /v1/config  refused: no\n"
+            audit_table(&[rejected]),
+            "Thu, 01 Jan 1970 00:00:00 GMT  bob  POST /v1/config  refused: no\n"
         );
     }
 }

@@ -8,6 +8,7 @@ use api::config::{
     plan_rollback, roll_back,
 };
 use api::contracts::LIST_CONTRACTS;
+use config::columns;
 use config::diagnostic::Diagnostic;
 use config::diff::{contract_differences, differences};
 use gateway_io::note;
@@ -175,19 +176,18 @@ fn history_lines(list: &RevisionList) -> String {
         lines += "This node has no quorum, so the list may be out of date.\n";
     }
 
+    let mut rows = Vec::new();
     for revision in &list.revisions {
         let date = revision.at_ms.map_or("-".to_owned(), print::date);
-        lines += &format!(
-            "{:>5}  {date:<29}  {:<12}  {}\n",
-            revision.revision,
-            or_dash(&revision.by),
-            or_dash(&revision.message)
-        );
+        rows.push([revision.revision.to_string(), date, or_dash(&revision.by), or_dash(&revision.message)]);
+    }
 
+    for (revision, line) in list.revisions.iter().zip(columns::align(&rows, 0..1)) {
+        lines += &line;
         if let Some(trial) = list.trial.filter(|trial| trial.since == revision.revision) {
             let deadline = trial.ends_ms.map(|ms| format!(" on {}", print::date(ms))).unwrap_or_default();
             lines += &format!(
-                "       on trial: rolls back to {}{deadline} unless you run `quorumgate confirm`\n",
+                "   on trial: rolls back to {}{deadline} unless you run `quorumgate confirm`\n",
                 trial.back_to
             );
         }
@@ -207,9 +207,9 @@ mod tests {
             "trial": {"since": 2, "back_to": 1, "ends_ms": 120_000},
             "revisions": [{"revision": 2, "at_ms": 0, "by": "anna", "message": "more for acme"},
                           {"revision": 1, "at_ms": null, "by": null, "message": null}]});
-        let expected = "    2  Thu, 01 Jan 1970 00:00:00 GMT  anna          more for acme
-       on trial: rolls back to 1 on Thu, 01 Jan 1970 00:02:00 GMT unless you run `quorumgate confirm`
-    1  -                              -             -
+        let expected = "2  Thu, 01 Jan 1970 00:00:00 GMT  anna  more for acme
+   on trial: rolls back to 1 on Thu, 01 Jan 1970 00:02:00 GMT unless you run `quorumgate confirm`
+1  -                              -     -
 ";
         assert_eq!(history_lines(&serde_json::from_value(list).expect("a revision list")), expected);
     }

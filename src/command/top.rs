@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use api::monitoring::{OVERVIEW, Overview, OverviewQuery, ShadowRejections, TenantRequests, percent};
+use config::columns;
 use config::ids::TenantId;
-use config::printable;
 
 use super::client::AdminArgs;
 use super::explain::millis;
@@ -54,15 +54,14 @@ fn heading(overview: &Overview) -> String {
 }
 
 fn latency(overview: &Overview) -> String {
-    let row = |route: &str, requests: &str, [p50, p90, p99, p999]: [String; 4]| {
-        format!("{route:<24} {requests:>10} {p50:>11} {p90:>11} {p99:>11} {p999:>11}\n")
-    };
-    let mut out = heading(overview) + "\n";
-    out += &row("route", "requests", ["p50", "p90", "p99", "p99.9"].map(str::to_owned));
+    let mut rows = vec![["route", "requests", "p50", "p90", "p99", "p99.9"].map(str::to_owned)];
     for route in &overview.routes {
-        let percentiles = [route.p50_us, route.p90_us, route.p99_us, route.p999_us].map(millis);
-        out += &row(route.route.as_deref().unwrap_or("(none)"), &route.requests.to_string(), percentiles);
+        let name = route.route.as_deref().unwrap_or("(none)").to_owned();
+        let [p50, p90, p99, p999] = [route.p50_us, route.p90_us, route.p99_us, route.p999_us].map(millis);
+        rows.push([name, route.requests.to_string(), p50, p90, p99, p999]);
     }
+
+    let mut out = heading(overview) + "\n" + &columns::align(&rows, 1..6).concat();
     for slo in overview.slos.iter().flatten() {
         let Some(longest) = slo.windows.last() else { continue };
         out += &format!(
@@ -81,7 +80,7 @@ fn top(overview: &Overview) -> String {
     let mut out = heading(overview) + "\n";
     for (title, top) in [("Requests", &overview.busiest), ("Rate-limited requests", &overview.most_refused)] {
         out += &format!("{title}: {} in total\n", top.total);
-        out.extend(top.tenants.iter().map(tenant_line));
+        out += &tenant_table(&top.tenants);
     }
     out + &shadow_rejections(&overview.shadow)
 }
@@ -90,18 +89,22 @@ pub(super) fn shadow_rejections(quotas: &[ShadowRejections]) -> String {
     let mut out = String::new();
     for ShadowRejections { quota, total, tenants } in quotas {
         out += &format!("Requests that quota {quota} would have rejected (shadow mode): {total} in total\n");
-        out.extend(tenants.iter().map(tenant_line));
+        out += &tenant_table(tenants);
     }
     out
 }
 
-fn tenant_line(count: &TenantRequests) -> String {
-    let tenant = printable::line(count.tenant.as_deref().unwrap_or("(no tenant)"));
-    let error = match count.error_max {
-        0 => String::new(),
-        error => format!("  (overestimated by up to {error})"),
-    };
-    format!("  {tenant:<40} {:>12}{error}\n", count.requests)
+fn tenant_table(counts: &[TenantRequests]) -> String {
+    let mut rows = Vec::new();
+    for count in counts {
+        let tenant = count.tenant.as_deref().unwrap_or("(no tenant)");
+        let error = match count.error_max {
+            0 => String::new(),
+            error => format!("(overestimated by up to {error})"),
+        };
+        rows.push([format!("  {tenant}"), count.requests.to_string(), error]);
+    }
+    columns::align(&rows, 1..2).concat()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod drain;
 use std::process::ExitCode;
 
 use api::monitoring::{self, EndpointStatus, UPSTREAMS};
+use config::columns;
 
 use self::drain::Drain;
 use super::cluster::NodeList;
@@ -43,25 +44,27 @@ fn render(response: &monitoring::Upstreams) -> String {
     for upstream in &response.upstreams {
         out += &format!("  {}\n", upstream.name);
         out.extend(upstream.endpoints.is_empty().then_some("    no endpoints\n"));
-        out.extend(upstream.endpoints.iter().map(endpoint_row));
+
+        let rows: Vec<_> = upstream.endpoints.iter().map(endpoint_row).collect();
+        for (endpoint, line) in upstream.endpoints.iter().zip(columns::align(&rows, 0..0)) {
+            out += &format!("    {line}");
+            if let Some(error) = &endpoint.last_error {
+                out += &format!("      last error, {} s ago: {}\n", error.age_s, error.message);
+            }
+        }
     }
     out
 }
 
-fn endpoint_row(endpoint: &EndpointStatus) -> String {
+fn endpoint_row(endpoint: &EndpointStatus) -> [String; 3] {
     let EndpointStatus { host, port, state, requests, failures, in_flight, .. } = endpoint;
     let address = format!("{host}:{port}");
     let state = endpoint
         .ejected_for_s
         .map_or_else(|| state.to_string(), |seconds| format!("{state} for {seconds} s"));
     let latency_ms = f64::from(endpoint.latency_us) / 1_000.0;
-    let error = endpoint.last_error.as_ref().map_or_else(String::new, |error| {
-        format!("      last error, {} s ago: {}\n", error.age_s, error.message)
-    });
-    format!(
-        "    {address:<28} {state:<24} {requests} requests, {failures} failed, {in_flight} in flight, \
-         {latency_ms:.1} ms\n{error}"
-    )
+    let load = format!("{requests} requests, {failures} failed, {in_flight} in flight, {latency_ms:.1} ms");
+    [address, state, load]
 }
 
 #[cfg(test)]
@@ -88,8 +91,8 @@ mod tests {
         let upstreams = vec![UpstreamStatus { name: "shop".to_owned(), endpoints }];
         let expected = "node-1
   shop
-    10.0.0.1:80                  good                     20 requests, 5 failed, 1 in flight, 1.5 ms
-    10.0.0.1:80                  failing for 3 s          20 requests, 5 failed, 1 in flight, 1.5 ms
+    10.0.0.1:80  good             20 requests, 5 failed, 1 in flight, 1.5 ms
+    10.0.0.1:80  failing for 3 s  20 requests, 5 failed, 1 in flight, 1.5 ms
       last error, 3 s ago: refused
 ";
         assert_eq!(

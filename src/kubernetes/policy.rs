@@ -5,7 +5,6 @@ mod audiences;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use data_encoding::HEXLOWER;
 use config::access::{Access, ForwardAuth};
 use config::diagnostic::{Checked, Diagnostic};
 use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions, Rules};
@@ -17,6 +16,7 @@ use config::reader::nearest;
 use config::route::{Charge, Route};
 use config::suppression::Suppressions;
 use config::team::Team;
+use data_encoding::HEXLOWER;
 use router::lint::Lints;
 use router::policy::expressions::{InvalidExpression, Programs};
 use serde_json::{Map, Value};

@@ -1,9 +1,9 @@
 //! The hash by which `apply --if-changed` recognizes a gateway configuration.
 
-use data_encoding::HEXLOWER;
 use aws_lc_rs::digest::{SHA256, digest};
 use config::gateway::GatewayConfiguration;
 use config::identity::KeyMaterial;
+use data_encoding::HEXLOWER;
 
 /// Covers the settings and the public keys, but not comments, layout or file names. What nodes fill in does
 /// not count either, so a revision has the ID of the files that it came from.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::quantity::amount_per_month;
-use crate::date::DateOrTime;
 use self::quantity::{count, nanoseconds, number};
+use crate::date::DateOrTime;
 
 /// A string that is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

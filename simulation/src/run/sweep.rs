@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use config::columns;
 use gateway_io::{note, print};
 
 use crate::error::PlanError;
@@ -160,11 +161,11 @@ impl Swept {
     }
 
     pub fn table(&self) -> String {
-        let mut text = format!("{:<52} {:>12} {:>8}\n", "event", "count", "seeds");
+        let mut rows = vec![["event", "count", "seeds"].map(str::to_owned)];
         for (what, count) in &self.counts {
-            text += &format!("{what:<52} {count:>12} {:>8}\n", self.seeds[what]);
+            rows.push([what.to_string(), count.to_string(), self.seeds[what].to_string()]);
         }
-        text
+        columns::align(&rows, 1..3).concat()
     }
 
     /// In how many seeds each bound was shrunk, and then reached. Empty if no seed shrank any.
@@ -174,13 +175,13 @@ impl Swept {
             return String::new();
         }
 
-        let mut text = format!("\n{:<52} {:>12} {:>8}\n", "bound", "seeds shrunk", "reached");
+        let mut rows = vec![["bound", "seeds shrunk", "reached"].map(str::to_owned)];
         for bound in &bounds::ALL {
             let shrunk = seeds_with(bound.shrunk_event());
             let reached = seeds_with(bound.reached_event());
-            text += &format!("{:<52} {shrunk:>12} {reached:>8}\n", bound.name);
+            rows.push([bound.name.to_owned(), shrunk.to_string(), reached.to_string()]);
         }
-        text
+        format!("\n{}", columns::align(&rows, 1..3).concat())
     }
 
     pub fn speed(&self) -> String {

@@ -2,6 +2,8 @@
 
 mod whole_log;
 
+use config::columns;
+
 use super::summary::{CaseSummary, Row, Summary};
 use super::whole_log::report::LogReport;
 use crate::page::{self, escape};
@@ -55,13 +57,7 @@ pub fn whole_log(log: &LogReport) -> String {
 
 fn text_section(heading: &str, table: &[Vec<String>], sentences: &[String]) -> String {
     let mut text = format!("{heading}\n");
-    let width = |column: usize| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths = Vec::from_iter((0..table.first().map_or(0, Vec::len)).map(width));
-    for row in table {
-        text += &format!("  {:1$}", row[0], widths[0]);
-        text.extend(row.iter().zip(&widths).skip(1).map(|(cell, width)| format!("  {cell:>width$}")));
-        text += "\n";
-    }
+    text.extend(columns::align(table, 1..usize::MAX).iter().map(|line| format!("  {line}")));
     text.extend(sentences.iter().map(|sentence| format!("  {sentence}\n")));
     text
 }

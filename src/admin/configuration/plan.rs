@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use data_encoding::HEXLOWER;
 use config::diff::{Difference, contract_differences, differences};
 use config::export::to_yaml;
 use config::gateway::GatewayConfiguration;
@@ -12,6 +11,7 @@ use config::period::TimeZone;
 use config::quota::{Quota, QuotaKind};
 use config::route::Route;
 use control::revisions::renames::is_compatible;
+use data_encoding::HEXLOWER;
 use state::key::limit_id;
 use state::view::View;
 use world::UnixMs;

@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use config::date::DateOrTime;
 use api::usage::time_of;
+use config::date::DateOrTime;
 use config::period::{BillingAnchor, Period, PeriodKind, TimeZone};
 use state::accounts::{AccountId, Accounts, Minute};
 

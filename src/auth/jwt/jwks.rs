@@ -1,12 +1,12 @@
 //! Parses OpenID Connect discovery metadata and JSON Web Key Sets (JWKS, RFC 7517). Pure.
 
-use pem::{EncodeConfig, LineEnding, Pem};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use config::identity::{
     Algorithm, ClientAuthMethod, JwkMembers, Key, KeyMaterial, LoginEndpoints, TENANT_PLACEHOLDER,
 };
 use config::web_url::WebUrl;
+use pem::{EncodeConfig, LineEnding, Pem};
 use serde::Deserialize;
 
 use super::key::{KeyError, VerifyKey};
@@ -349,7 +349,10 @@ mod tests {
             |x: String| pem_of(&format!(r#"{{"kty":"OKP","crv":"Ed25519","x":"{x}"}}"#)).expect("valid");
         // These bytes encode as `+/v7`.
         let key = [0xfb; 32];
-        assert_eq!(pem(base64::engine::general_purpose::STANDARD.encode(key)), pem(URL_SAFE_NO_PAD.encode(key)));
+        assert_eq!(
+            pem(base64::engine::general_purpose::STANDARD.encode(key)),
+            pem(URL_SAFE_NO_PAD.encode(key))
+        );
     }
 
     #[test]

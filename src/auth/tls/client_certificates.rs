@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pem::{EncodeConfig, LineEnding, Pem};
 use config::encoding::normalize_pem;
 use config::listener::{HostClientCertificates, Listener};
 use gateway_io::unusable::Unusable;
 use parking_lot::Mutex;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
@@ -86,7 +86,10 @@ impl ClientChain {
     /// The client's own certificate.
     pub fn leaf_pem(&self) -> String {
         let leaf = self.certificates.first().map_or_default(|leaf| leaf.to_vec());
-        pem::encode_config(&Pem::new("CERTIFICATE", leaf), EncodeConfig::new().set_line_ending(LineEnding::LF))
+        pem::encode_config(
+            &Pem::new("CERTIFICATE", leaf),
+            EncodeConfig::new().set_line_ending(LineEnding::LF),
+        )
     }
 
     fn meets(&self, settings: &HostClientCertificates, now: UnixTime) -> bool {

@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
-use data_encoding::HEXLOWER;
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::listener::{CERTIFICATE_NAME_BYTES_MAX, is_certificate_name};
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs as provider;
 use rustls::pki_types::pem::PemObject;

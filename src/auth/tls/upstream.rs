@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use pem::{EncodeConfig, LineEnding, Pem};
 use config::encoding::normalize_pem;
 use gateway_io::stream::tls_client::CertificateStore;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use api::calendar::{CalendarSetBack, CalendarStatus, GET_CALENDAR, SET_CALENDAR_BACK};
+use config::columns;
 
 use crate::command::client::{AdminArgs, print_reply, report_unconfirmed};
 use crate::command::error::CommandError;
@@ -42,10 +43,14 @@ fn render(status: &CalendarStatus) -> String {
     lines.extend(
         status.jump.map(|jump| format!("jumped     from {} to {}", date(jump.from_ms), date(jump.to_ms))),
     );
+    let mut clocks = Vec::new();
     for voter in &status.voters {
-        let clock = voter.clock_ms.map_or_else(|| "no recent report".to_owned(), date);
-        lines.push(format!("clock      {:<16} {clock}", voter.name));
+        clocks.push([
+            voter.name.to_string(),
+            voter.clock_ms.map_or_else(|| "no recent report".to_owned(), date),
+        ]);
     }
+    lines.extend(columns::align(&clocks, 0..0).iter().map(|line| format!("clock      {}", line.trim_end())));
     if status.voters.is_empty() {
         lines.push("The voters' clocks are unknown, because the leader is unreachable.".to_owned());
     }
@@ -78,8 +83,8 @@ mod tests {
             render(&status),
             "calendar   Fri, 02 Jan 1970 00:00:00 GMT\n\
              jumped     from Thu, 01 Jan 1970 00:00:00 GMT to Fri, 02 Jan 1970 00:00:00 GMT\n\
-             clock      node-1           Thu, 01 Jan 1970 00:00:05 GMT\n\
-             clock      node-2           no recent report\n\
+             clock      node-1  Thu, 01 Jan 1970 00:00:05 GMT\n\
+             clock      node-2  no recent report\n\
              The calendar is ahead of the clocks. If they are right, run this command with --set-back.\n"
         );
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::cluster::{self, MemberStatus, QuorumLossStatus, RaftRole, Readiness, STATUS};
 use api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use api::quorum_margin;
+use config::columns;
 use config::units::show_duration;
 
 use super::follow::{describe, title};
@@ -97,8 +98,9 @@ fn render(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
     row("leader", &leader);
     row("revision", &format!("{}{as_of}", status.revision));
     row("applied", &format!("{}{as_of}", status.applied_index));
-    for member in &status.members {
-        row("member", &member_row(status, member));
+    let members: Vec<_> = status.members.iter().map(|member| member_row(status, member)).collect();
+    for (member, line) in status.members.iter().zip(columns::align(&members, 0..0)) {
+        row("member", line.trim_end());
         for line in &config_problems(member, status.revision) {
             row("", line);
         }
@@ -198,7 +200,7 @@ fn margin_warning(status: &cluster::Status) -> Option<String> {
     quorum_margin::warning(voters.clone().filter(is_running).count(), voters.count())
 }
 
-fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
+fn member_row(status: &cluster::Status, member: &MemberStatus) -> [String; 5] {
     let MemberStatus { name, raft_id, address, .. } = member;
     let is_self = status.node.raft_id == Some(*raft_id);
 
@@ -224,7 +226,7 @@ fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
         MemberStatus { non_voter: true, .. } => "non-voter",
         _ => "learner",
     };
-    format!("{name:<16} id {raft_id:<6} {kind:<8} {address}  {}", notes.join(", ")).trim_end().to_owned()
+    [name.to_string(), format!("id {raft_id}"), kind.to_owned(), address.to_string(), notes.join(", ")]
 }
 
 /// One line for each known way in which a member does not serve the active revision.
@@ -305,9 +307,9 @@ warning   2 of 3 voters are running: the cluster loses its quorum if one more st
 leader    node-1
 revision  4
 applied   90
-member    node-1           id 1      voter    a:1  0 entries behind, leader
-member    node-2           id 2      voter    a:2  last seen 12 s ago
-member    node-3           id 3      voter    a:3  0 entries behind
+member    node-1  id 1  voter  a:1  0 entries behind, leader
+member    node-2  id 2  voter  a:2  last seen 12 s ago
+member    node-3  id 3  voter  a:3  0 entries behind
 ";
         assert_eq!(render(&status(true, Some(300), Some(12_345)), &[]), expected);
         assert!(!render(&status(true, Some(300), Some(100)), &[]).contains("warning"));
@@ -325,9 +327,9 @@ quorum    NO: no majority has confirmed a leader for 10 s; start the missing nod
 leader    unknown (last: node-1)
 revision  4, as of 10 s ago
 applied   90, as of 10 s ago
-member    node-1           id 1      voter    a:1
-member    node-2           id 2      voter    a:2  last seen 10 s ago
-member    node-3           id 3      voter    a:3  last seen 10 s ago
+member    node-1  id 1  voter  a:1
+member    node-2  id 2  voter  a:2  last seen 10 s ago
+member    node-3  id 3  voter  a:3  last seen 10 s ago
 ";
         assert_eq!(render(&status(false, Some(10_400), Some(10_100)), &[]), expected);
         let never_confirmed = render(&status(false, None, None), &[]);

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
-use config::date::DateOrTime;
 use api::tenants::DryRunQuery;
+use config::date::DateOrTime;
 use config::gateway::GatewayConfiguration;
 use gateway_io::note;
 use loader::input::Input;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use api::usage::{UsageList, UsageRow};
-use config::printable;
+use config::{columns, printable};
 
 use crate::command::top::shadow_rejections;
 
@@ -77,24 +77,15 @@ fn table(rows: &[UsageRow]) -> String {
     align(&lines, AMOUNTS)
 }
 
-/// Aligns the columns with `amounts` to the right, and the others to the left. The first line has the
-/// headings. A column without any value is left out.
+/// A table whose first line has the headings. A column without any value is left out.
 pub fn align<const N: usize>(lines: &[[String; N]], amounts: Range<usize>) -> String {
-    let width = |column: usize| {
-        lines.iter().map(|line| printable::line(&line[column]).chars().count()).max().unwrap_or(0)
-    };
-    let shown = (0..N).filter(|column| lines.iter().skip(1).any(|line| !line[*column].is_empty()));
-    let widths: Vec<_> = shown.map(|column| (column, width(column))).collect();
-    let mut out = String::new();
-    for line in lines {
-        let padded = widths.iter().map(|&(column, width)| {
-            let cell = printable::line(&line[column]);
-            if amounts.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        });
-        out += padded.collect::<Vec<_>>().join("  ").trim_end();
-        out.push('\n');
+    let mut lines = lines.to_vec();
+    if let Some((headings, rows)) = lines.split_first_mut() {
+        for column in (0..N).filter(|column| rows.iter().all(|row| row[*column].is_empty())) {
+            headings[column].clear();
+        }
     }
-    out
+    columns::align(&lines, amounts).concat()
 }
 
 fn cells(row: &UsageRow) -> Line {

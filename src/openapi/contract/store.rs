@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-use data_encoding::HEXLOWER;
 use config::contract::Contract;
 use config::gateway::GatewayConfiguration;
+use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
 use state::blob::Blob;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::encoding;
 use crate::declare::section;
 use crate::diagnostic::{Expected, Severity};
+use crate::encoding;
 use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, plain_text, text, texts};
 use crate::reader::{ConfigValue, Diagnostics};

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use jiff::civil::{Date, date};
 use jiff::ToSpan;
+use jiff::civil::{Date, date};
 use serde::{Deserialize, Serialize};
 
-use crate::date::{BadDate, DateOrTime};
 use super::PeriodKind;
 use crate::amount::serialized_as_string;
+use crate::date::{BadDate, DateOrTime};
 use crate::diagnostic::Expected;
 
 const LEAP_YEAR: i16 = 2000;
