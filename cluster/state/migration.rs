@@ -16,6 +16,7 @@
 //! | `copied_limits`, `copied_terms` | each tenant's copy of its limits, in the ledger and in the accounts |
 //! | `format1` | the digest and the configurations of the first release |
 //! | `operators` | operators that are stored as API keys |
+//! | `respelling` | gives stored YAML the current names of its keys |
 //! | `scheduled_changes` | applies all due changes in one entry |
 //! | `snapshot_parts` | reads the parts that only old snapshots have |
 //!
@@ -31,6 +32,7 @@ mod copied_terms;
 pub(crate) mod format1;
 mod old_rules;
 mod operators;
+mod respelling;
 mod scheduled_changes;
 mod snapshot_parts;
 mod switch;

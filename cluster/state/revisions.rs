@@ -24,7 +24,7 @@ pub struct RevisionNote {
     pub by: String,
     pub message: String,
     /// The configuration source. `None` if it exceeded [`RevisionNote::TEXT_BYTES_MAX`], or was sent as
-    /// canonical JSON.
+    /// canonical JSON. It can have old key names, so parse only what [`RevisionNote::yaml`] returns.
     pub text: Option<String>,
     pub lasting: ChangeKind,
 }

@@ -104,8 +104,8 @@ fn edit_config(
         }
     };
     let urls: Vec<String> = upstream.drained.iter().map(to_url).collect();
-    let yaml = view.history.back().and_then(|stored| stored.note.as_ref()?.text.as_deref());
-    let text = yaml.and_then(|yaml| config::edit::drain(yaml, &upstream.name, &urls));
+    let yaml = view.history.back().and_then(|stored| stored.note.as_ref()?.yaml());
+    let text = yaml.and_then(|yaml| config::edit::drain(&yaml, &upstream.name, &urls));
 
     let action = if request.drained { "drain" } else { "undrain" };
     let message = format!("{action} {name} {}", request.endpoint);

@@ -66,7 +66,7 @@ pub fn parse(stored: &StoredRevision) -> Result<ConfigSource, RevisionError> {
     })?;
     Ok(ConfigSource {
         document,
-        text: stored.note.as_ref().and_then(|note| note.text.clone()),
+        text: stored.note.as_ref().and_then(|note| note.yaml()).map(String::from),
         contracts: Vec::new(),
     })
 }

@@ -8,7 +8,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use config::encoding;
 use config::yaml::{self, Node, Value};
+
+use crate::revisions::RevisionNote;
 
 /// A step of a path: each item of a list. A single value counts as a list of one.
 const EACH_ITEM: &str = "[]";
@@ -48,12 +51,20 @@ const RENAMED_KEYS: [RenamedKey; 15] = [
 /// Bounds the work for one text. A key needs one pass for each overlay or merge (`<<`) that overrides it.
 const PASSES_MAX: usize = 32;
 
-/// `text` with the current name of each renamed key. Borrows it if it has no old name, or is not valid YAML.
-///
-/// The result need not describe the revision's configuration: a single anchor can be both a section and a map
-/// of header names. A caller that shows or stores the result must compare the two.
-pub fn respell(text: &str) -> Cow<'_, str> {
-    let mut text = Cow::Borrowed(text);
+impl RevisionNote {
+    /// The stored YAML, with the current name of each key.
+    ///
+    /// The result need not describe the revision's configuration: a single anchor can be both a section and a
+    /// map of header names. A caller that shows or stores the result must compare the two.
+    pub fn yaml(&self) -> Option<Cow<'_, str>> {
+        self.text.as_deref().map(respell)
+    }
+}
+
+/// Borrows `text` if it has no old name, or is not valid YAML.
+fn respell(text: &str) -> Cow<'_, str> {
+    // Releases up to 0.6.0 stored a request's byte order mark.
+    let mut text = encoding::as_text(text.as_bytes()).unwrap_or_default();
 
     // The parsed tree lacks a key that another of the same name overrides, until that one has been renamed.
     // The keys below `objectives` are also found only once it is called `slo`.
@@ -70,15 +81,14 @@ fn replace_visible_keys(text: &str) -> Option<String> {
     if !RENAMED_KEYS.iter().any(|key| text.contains(key.old)) {
         return None;
     }
-    let source = text.trim_start_matches('\u{feff}');
-    let tree = yaml::read_all(source).ok()?;
+    let tree = yaml::read_all(text).ok()?;
 
     // By offset, because each use of an anchor leads to the same bytes.
     let mut replacements = BTreeMap::new();
     for key in &RENAMED_KEYS {
         visit_sections(&tree, key.section, &mut |entries| {
             for (name, _) in entries.iter().filter(|(name, _)| name.text == key.old) {
-                if let Some(offset) = offset_of_name(source, &name.span, key.old) {
+                if let Some(offset) = offset_of_name(text, &name.span, key.old) {
                     replacements.insert(offset, key);
                 }
             }
@@ -88,14 +98,13 @@ fn replace_visible_keys(text: &str) -> Option<String> {
         return None;
     }
 
-    let byte_order_mark = &text[..text.len() - source.len()];
-    let mut respelled = byte_order_mark.to_owned();
+    let mut respelled = String::new();
     let mut copied = 0;
     for (offset, key) in replacements {
-        respelled.extend([&source[copied..offset], key.current]);
+        respelled.extend([&text[copied..offset], key.current]);
         copied = offset + key.old.len();
     }
-    Some(respelled + &source[copied..])
+    Some(respelled + &text[copied..])
 }
 
 /// Calls `visitor` with the entries of each map at `path`.
@@ -212,9 +221,10 @@ routes:
     }
 
     #[test]
-    fn line_endings_and_a_byte_order_mark_are_kept() {
+    fn line_endings_are_kept_and_a_byte_order_mark_is_removed() {
         assert_respelled(&EVERY_KEY.replace('\n', "\r\n"));
-        assert_respelled(&format!("\u{feff}{EVERY_KEY}"));
+        let [current, old] = spellings(EVERY_KEY);
+        assert_eq!(respell(&format!("\u{feff}{old}")), current);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::misplaced_keys::{self, FileKind};
 use crate::check::check;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Expected, Parsed, Position, Severity, conclude};
+use crate::encoding;
 use crate::findings::Findings;
 use crate::ids::RouteName;
 use crate::reader::{ConfigValue, Diagnostics};
@@ -70,7 +71,8 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
 /// The names of the quotas for which the YAML `source` has `on_crash: deduct`. It validates nothing else,
 /// so `source` may have keys that [`parse`] rejects.
 pub fn quotas_with_written_deduct(source: &str) -> Vec<String> {
-    let Ok(tree) = yaml::read_all(source) else { return Vec::new() };
+    let source = encoding::as_text(source.as_bytes()).unwrap_or_default();
+    let Ok(tree) = yaml::read_all(&source) else { return Vec::new() };
     let Some(yaml::Value::Map(quotas)) = tree.get("quotas").map(|quotas| &quotas.value) else {
         return Vec::new();
     };

@@ -89,7 +89,7 @@ impl VerifiedSource {
 
     /// The active revision, or an empty configuration before the first.
     pub fn active(view: &View) -> Self {
-        let text = view.history.back().and_then(|revision| revision.note.as_ref()?.text.clone());
+        let text = view.history.back().and_then(|revision| revision.note.as_ref()?.yaml()).map(String::from);
         Self::new(ConfigSource {
             document: view.configuration.as_deref().cloned().unwrap_or_default(),
             text,

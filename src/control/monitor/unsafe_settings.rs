@@ -3,6 +3,7 @@
 //! Such a revision was stored by an earlier version, or is a rollback to one. It keeps serving, because
 //! an upgrade must not cause an outage.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,19 +83,19 @@ impl Subject {
     }
 
     fn unsafe_settings(self) -> Vec<Diagnostic> {
-        let stored = text_of(&self.note).and_then(|text| config::gateway::parse(text).ok());
+        let stored = text_of(&self.note).and_then(|text| config::gateway::parse(&text).ok());
         let generated = || config::gateway::parse(&config::export::to_yaml(&self.configuration)).ok();
         let Some(parsed) = stored.or_else(generated) else { return Vec::new() };
 
         let suppressions =
-            Suppressions::read(text_of(&self.commented).unwrap_or_default(), &parsed.value.routes);
+            Suppressions::read(&text_of(&self.commented).unwrap_or_default(), &parsed.value.routes);
         let programs = Programs::compile(parsed.value.expressions());
         Lints::of(&parsed.value, &programs, parsed.warnings, &suppressions).unsafe_settings
     }
 }
 
-fn text_of(note: &Option<Arc<RevisionNote>>) -> Option<&str> {
-    note.as_ref()?.text.as_deref()
+fn text_of(note: &Option<Arc<RevisionNote>>) -> Option<Cow<'_, str>> {
+    note.as_ref()?.yaml()
 }
 
 pub(super) fn alert(settings: &[Diagnostic]) -> Option<Alert> {
