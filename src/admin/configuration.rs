@@ -230,12 +230,7 @@ pub async fn apply(
     };
     let (source, warnings) = admin.offload.run(Lane::Configuration, read).await?;
 
-    let mut response = plan_or_apply(&admin, principal, source, options).await?;
-    match &mut response.0 {
-        ChangeResponse::Plan(plan) => plan.warnings.extend(warnings),
-        ChangeResponse::Applied(applied) => applied.warnings.extend(warnings),
-    }
-    Ok(response)
+    plan_or_apply(&admin, principal, source, warnings, options).await
 }
 
 pub async fn roll_back(
@@ -250,24 +245,30 @@ pub async fn roll_back(
     if options.message.is_empty() {
         options.message = format!("rollback to revision {number}");
     }
-    let source =
+    let mut source =
         admin.offload.run(Lane::Configuration, move || VerifiedSource::of_revision(&revision)).await?;
-    plan_or_apply(&admin, principal, source, options).await
+    let warnings = source.take_warnings();
+    plan_or_apply(&admin, principal, source, warnings, options).await
 }
 
 async fn plan_or_apply(
     admin: &AdminState,
     principal: Principal,
     source: VerifiedSource,
+    warnings: Vec<String>,
     options: ChangeOptions,
 ) -> Result<Json<ChangeResponse>, AdminRejection> {
     let is_dry_run = options.dry_run;
     let change = Change::new(principal, source, options)?;
-    Ok(Json(if is_dry_run {
-        ChangeResponse::Plan(change.plan(admin).await?)
-    } else {
-        ChangeResponse::Applied(change.apply(admin).await?)
-    }))
+    if is_dry_run {
+        let mut plan = change.plan(admin).await?;
+        plan.warnings.extend(warnings);
+        return Ok(Json(ChangeResponse::Plan(plan)));
+    }
+
+    let mut applied = change.apply(admin).await?;
+    applied.warnings.extend(warnings);
+    Ok(Json(ChangeResponse::Applied(applied)))
 }
 
 pub async fn confirm(

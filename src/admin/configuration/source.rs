@@ -27,6 +27,9 @@ use crate::rejection::AdminRejection;
 /// contents instead.
 pub type KeyFiles = BTreeMap<(IssuerName, usize), String>;
 
+const TEXT_DISCARDED: &str = "This version cannot read the YAML that is stored with the revision, so it \
+    has generated YAML with the same settings and without the comments.";
+
 #[derive(Debug, Default)]
 pub struct VerifiedSource {
     document: GatewayConfiguration,
@@ -34,7 +37,7 @@ pub struct VerifiedSource {
     key_files: KeyFiles,
     /// Documents of contracts that the request brought.
     contracts: Vec<String>,
-    /// About plain YAML. A client that parses the YAML has reported them itself.
+    /// About plain or stored YAML. A client that parses the YAML has reported them itself.
     warnings: Vec<String>,
 }
 
@@ -82,9 +85,16 @@ impl VerifiedSource {
         Self { contracts, ..source }
     }
 
-    /// A stored revision.
+    /// A stored revision, with a warning if this version cannot use its YAML.
     pub fn of_revision(revision: &StoredRevision) -> Result<Self, AdminRejection> {
-        revisions::parse(revision).map(Self::new).map_err(AdminRejection::conflict)
+        let stored = revisions::parse(revision).map_err(AdminRejection::conflict)?;
+        let had_text = stored.text.is_some();
+
+        let mut source = Self::new(stored);
+        if had_text && source.text.is_none() {
+            source.warnings.push(TEXT_DISCARDED.to_owned());
+        }
+        Ok(source)
     }
 
     /// The active revision, or an empty configuration before the first.
@@ -150,9 +160,12 @@ impl VerifiedSource {
         &self.key_files
     }
 
-    /// YAML that `apply` accepts: the operator's, or else generated.
+    /// YAML that `apply` accepts: the operator's, or else generated, with the warnings as comments.
     pub fn into_yaml(self) -> String {
-        self.text.unwrap_or_else(|| config::export::to_yaml(&self.document))
+        self.text.unwrap_or_else(|| {
+            let warnings: String = self.warnings.iter().map(|it| format!("# Warning: {it}\n")).collect();
+            warnings + &config::export::to_yaml(&self.document)
+        })
     }
 }
 
