@@ -484,8 +484,7 @@ impl Replica {
         note: Option<RevisionNote>,
     ) -> Result<Applied, ProposeError> {
         let too_large = |error: stored_json::TooLarge| ProposeError::Rejected(error.to_string());
-        let json =
-            stored_json::pack(&document.to_canonical_json(), self.view().protocol).map_err(too_large)?;
+        let json = stored_json::pack(&document.to_canonical_json()).map_err(too_large)?;
         // The proposal can take seconds, during which this node builds its own copy.
         drop(document);
         stored_json::check_size(&json, note.as_ref().and_then(|note| note.text.as_deref()))

@@ -174,10 +174,6 @@ impl Accounts {
         self.quotas.get(limit).is_some_and(|quota| !quota.has_draws())
     }
 
-    pub(crate) fn has_billing(&self) -> bool {
-        self.has_billing
-    }
-
     pub(crate) fn constrained_version(&self) -> u64 {
         self.constrained_version
     }

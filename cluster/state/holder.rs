@@ -182,9 +182,6 @@ impl Holder {
         }
     }
 
-    /// Has no effect: a holder behaves the same at every protocol at which a node runs.
-    pub fn set_protocol(&mut self, _: u16) {}
-
     /// Gives up everything, and registers as a new holder. For the ledger, this is a crash.
     pub fn restart(&mut self) {
         self.nonce = self.nonce.wrapping_add(1);

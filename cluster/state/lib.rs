@@ -78,7 +78,7 @@ pub mod view;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::protocol::FIRST_PROTOCOL;
+pub use config::protocol::PROTOCOL_MIN;
 use config::quota::Limit;
 
 use self::command::{
@@ -114,9 +114,6 @@ pub mod allowance {
     pub use crate::migration::allowances::allowance;
 }
 
-/// The oldest protocol at which a node serves clients: that of the previous release. A state of an older
-/// protocol only replays its log, until an entry switches it to this one.
-pub const PROTOCOL_MIN: u16 = 11;
 /// The newest protocol that this build supports. [`Feature`](config::protocol::Feature) lists what it adds.
 pub const PROTOCOL_MAX: u16 = 12;
 
@@ -423,7 +420,7 @@ impl State {
 
     /// The protocol that all members support.
     pub fn protocol(&self) -> u16 {
-        self.protocol.unwrap_or(FIRST_PROTOCOL)
+        self.protocol.unwrap_or(1)
     }
 
     /// The audit trail, oldest entry first.

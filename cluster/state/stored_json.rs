@@ -41,7 +41,7 @@ pub enum TooLarge {
 }
 
 /// The stored form of `json`.
-pub fn pack(json: &str, _protocol: u16) -> Result<Arc<str>, TooLarge> {
+pub fn pack(json: &str) -> Result<Arc<str>, TooLarge> {
     if json.len() > GatewayConfiguration::JSON_BYTES_MAX {
         return Err(TooLarge::Json(json.len()));
     }
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn only_long_json_is_compressed() {
         let json = " ".repeat(COMPRESSED_FROM_BYTES);
-        assert_eq!(pack(&json[1..], crate::PROTOCOL_MAX).as_deref(), Ok(&json[1..]));
-        let stored = pack(&json, crate::PROTOCOL_MAX).expect("it fits");
+        assert_eq!(pack(&json[1..]).as_deref(), Ok(&json[1..]));
+        let stored = pack(&json).expect("it fits");
         assert!(stored.len() < 100 && unpack(&stored).expect("intact") == json);
     }
 
@@ -111,7 +111,7 @@ mod tests {
     fn json_that_does_not_compress_enough_is_rejected() {
         let noise = (0..400_000).flat_map(|number| Digester::new().number(number).finish().to_le_bytes());
         let json = STANDARD.encode(noise.collect::<Vec<u8>>());
-        assert!(matches!(pack(&json, crate::PROTOCOL_MAX), Err(TooLarge::Compressed(_))));
+        assert!(matches!(pack(&json), Err(TooLarge::Compressed(_))));
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! The two kinds of file, and the checks that span their sections.
 
-pub mod alias;
 pub(crate) mod check;
 pub mod foreign_syntax;
 pub mod gateway;

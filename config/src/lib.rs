@@ -37,8 +37,8 @@ pub use sections::{
 use sections::{configuration, limit, matching};
 
 mod files;
-pub use files::{alias, foreign_syntax, gateway, node, suppression};
 use files::{check, lint, variables};
+pub use files::{foreign_syntax, gateway, node, suppression};
 
 mod output;
 pub use output::{columns, diff, edit, export, generated, redaction, reference, schema};

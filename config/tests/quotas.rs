@@ -235,23 +235,23 @@ fn a_stock_that_all_customers_share_deducts_crashes_by_default() {
         let text = format!("routes: []\nquotas: {{q: {{key: {key}, limit: 1000, period: never}}}}");
         let parsed = gateway::parse(&text).expect("valid").value;
 
-        assert_eq!(parsed.quotas[0].forgives_crashes(10), forgives, "{key}");
+        assert_eq!(parsed.quotas[0].forgives_crashes(), forgives, "{key}");
     }
 }
 
 #[test]
 fn only_credit_forgives_crashes_by_default_and_a_written_exception_is_stored() {
     for (settings, forgives, is_stored) in [
-        ("never", [false, true], false),
-        ("never, on_crash: deduct", [false, false], true),
-        ("month", [false, false], false),
-        ("month, on_crash: deduct", [false, false], false),
-        ("month, on_crash: forgive", [true, true], true),
+        ("never", true, false),
+        ("never, on_crash: deduct", false, true),
+        ("month", false, false),
+        ("month, on_crash: deduct", false, false),
+        ("month, on_crash: forgive", true, true),
     ] {
         let text = format!("routes: []\nquotas: {{q: {{key: tenant, limit: 0, period: {settings}}}}}");
         let parsed = gateway::parse(&text).expect("valid").value;
 
-        assert_eq!([9, 10].map(|protocol| parsed.quotas[0].forgives_crashes(protocol)), forgives);
+        assert_eq!(parsed.quotas[0].forgives_crashes(), forgives);
         assert_eq!(parsed.to_canonical_json().contains("on_crash"), is_stored, "{settings}");
         assert_eq!(gateway::parse(&export::to_yaml(&parsed)).expect("valid").value, parsed);
     }

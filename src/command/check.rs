@@ -117,7 +117,7 @@ fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> St
         if !quota.unit.is_money() || quota.overflow.is_none() || !has_reservations(document, &quota.name) {
             continue;
         }
-        if quota.forgives_crashes(state::PROTOCOL_MAX) || written.contains(&quota.name.to_string()) {
+        if quota.forgives_crashes() || written.contains(&quota.name.to_string()) {
             continue;
         }
 

@@ -97,8 +97,7 @@ impl Budget {
         const STRING_BYTES_MAX: usize = stored_json::REVISION_BYTES_MAX / 7 * 4;
 
         let json = base.to_canonical_json();
-        let packed_bytes =
-            stored_json::pack(&json, state::PROTOCOL_MAX).map_or(usize::MAX, |packed| packed.len());
+        let packed_bytes = stored_json::pack(&json).map_or(usize::MAX, |packed| packed.len());
         let regexes = base.routes.iter().flat_map(|route| route.matches.patterns()).count();
         let expressions = BTreeSet::from_iter(base.expressions().map(|(_, source)| source));
 

@@ -160,7 +160,7 @@ impl TestCluster {
         let json = translation.configuration.to_canonical_json();
         let received = GatewayConfiguration::from_canonical_json(&json).expect("a valid configuration");
         received.validate_patterns().expect("valid expressions");
-        state::stored_json::pack(&json, state::PROTOCOL_MAX).expect("fits into a revision");
+        state::stored_json::pack(&json).expect("fits into a revision");
         assert_eq!(crate::base_of(received), self.base);
         translation
     }

@@ -74,10 +74,6 @@ impl AccountLedger for ReplicatedLedger {
     fn node(&self) -> Option<RaftId> {
         self.0.view().raft_id
     }
-
-    fn protocol(&self) -> u16 {
-        self.0.view().protocol
-    }
 }
 
 /// The cluster's idempotency records, behind this node's limit on concurrent proposals.

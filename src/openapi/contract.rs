@@ -48,8 +48,6 @@ pub struct CompiledContract {
     pub base: String,
     /// The security schemes that its operations require.
     pub schemes: Vec<Scheme>,
-    /// The oldest protocol version whose nodes can compile the document.
-    pub since_protocol: u16,
     operations: Vec<Operation>,
     paths: PathTree,
     schemas: SchemaSet,
@@ -157,16 +155,7 @@ impl CompiledContract {
 
         let paths = path_tree(&operations, |_| None);
         let schemas = SchemaSet::compile(schemas, findings)?;
-        Some(Self {
-            text,
-            since_protocol: 0,
-            base: api.base(),
-            schemes: api.schemes(),
-            operations,
-            paths,
-            schemas,
-            shapes,
-        })
+        Some(Self { text, base: api.base(), schemes: api.schemes(), operations, paths, schemas, shapes })
     }
 
     pub fn operations(&self) -> &[Operation] {

@@ -63,8 +63,6 @@ pub trait AccountLedger: Send + Sync + 'static {
     }
     /// `None` until this node has joined.
     fn node(&self) -> Option<RaftId>;
-    /// The cluster's protocol, as far as the replica has applied it.
-    fn protocol(&self) -> u16;
 }
 
 /// Account statistics of this node.

@@ -15,7 +15,7 @@ use config::route::Route;
 use smallvec::SmallVec;
 use state::accounts::{Label, LabelParts};
 use state::ids::{Key, LimitId};
-use state::key::{ClientOrigin, KeyScheme, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use state::secret::SecretKey;
 
 /// The prefix of the entry for a claim.
@@ -111,7 +111,7 @@ impl KeyResolver {
     ///
     /// # Errors
     /// An entry is missing, surplus, repeated or invalid.
-    pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>], scheme: KeyScheme) -> Result<NamedKey<'a>, KeyError> {
+    pub fn resolve<'a>(&self, entries: &[KeyEntry<'a>]) -> Result<NamedKey<'a>, KeyError> {
         let quota = &*self.quota;
         self.check_names(entries)?;
 
@@ -146,7 +146,7 @@ impl KeyResolver {
         let mut key = if self.has_authenticated_header && !has_value {
             unshared_key_in(self.limit, &self.secret, quota, &values)
         } else {
-            key_in(self.limit, &self.secret, quota, &values, scheme)
+            key_in(self.limit, &self.secret, quota, &values)
         };
 
         // An origin is the kind of a client's credential, or its issuer. It separates clients of the same

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use config::ids::NodeName;
 use parking_lot::Mutex;
+use state::PROTOCOL_MIN;
 use state::times::ns;
 use world::BootNs;
 
-use crate::peer::handshake::{PROTOCOL_MIN, UPGRADE_PATHS};
+use crate::peer::handshake::UPGRADE_PATHS;
 
 /// A rejected peer keeps reconnecting, so one that has been silent for this long has stopped or was upgraded.
 const OLD_PEER_REMEMBERED_FOR: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use config::ids::NodeName;
 use parking_lot::Mutex;
+use state::PROTOCOL_MIN;
 use state::command::{Command, Outcome};
 use state::ids::RaftId;
 use state::lease::LeaseError;
@@ -21,7 +22,6 @@ use super::silence::Silence;
 use super::slot_requests::SlotRequest;
 use crate::pauses::Pauses;
 use crate::peer::Target;
-use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::raft::LeaderV1;
 use crate::raft::log::Log;
 use crate::raft::machine::{Raft, Shared, needs_switch};

@@ -12,14 +12,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use config::ids::NodeName;
+use state::PROTOCOL_MIN;
 use state::ids::RaftId;
 
 use super::{Identity, Lane, Target};
 use crate::tls::NameError;
-
-/// The oldest protocol version at which this build runs. Stored data of an older one is converted by a log
-/// entry: see `replica::protocol_switch`.
-pub const PROTOCOL_MIN: u16 = 11;
 
 /// How to upgrade a cluster whose nodes do not support [`PROTOCOL_MIN`].
 pub(crate) const UPGRADE_PATHS: &str = "stop all nodes and upgrade them together, or first upgrade every \

@@ -13,6 +13,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
+use state::PROTOCOL_MIN;
 use state::accounts::{AccountCommand, CalendarChange};
 use state::cache_purges::RecentPurges;
 use state::clock::ClusterClock;
@@ -30,7 +31,6 @@ use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
 use super::types::{Local, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, term};
 use crate::blocking::{drop_after_readers, drop_in_background};
-use crate::peer::handshake::PROTOCOL_MIN;
 
 /// The Raft core.
 pub type Raft = openraft::Raft<TypeConfig, Machine>;

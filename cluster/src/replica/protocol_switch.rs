@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use state::PROTOCOL_MIN;
 use state::command::Command;
 use state::times::ns;
 use tokio::time::sleep;
@@ -20,7 +21,6 @@ use world::BootNs;
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
-use crate::peer::handshake::PROTOCOL_MIN;
 
 /// A member's reported protocol version is trusted for this long after its last probe.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);

@@ -12,6 +12,7 @@ use config::node::NodeFile;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use state::PROTOCOL_MAX;
+use state::PROTOCOL_MIN;
 use state::accounts::AccountCommand;
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
@@ -52,7 +53,6 @@ use crate::membership::operations::OperationError;
 use crate::membership::{
     create, drive, duplicate, identity, join, non_voters, operations, reverted, split_brain,
 };
-use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::CommittedV1;
 use crate::peer::message::control::IdentityV1;
 use crate::peer::message::kind;

@@ -57,8 +57,7 @@ impl State {
             if deducts_by_default {
                 return quota.on_crash == Some(OnCrash::Forgive);
             }
-            quota.forgives_crashes(crate::PROTOCOL_MAX)
-                && !deducting.iter().any(|name| name == quota.name.as_str())
+            quota.forgives_crashes() && !deducting.iter().any(|name| name == quota.name.as_str())
         };
         self.accounts_mut().set_quotas(&quotas_with_accounts(active), forgives);
     }

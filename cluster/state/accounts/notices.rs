@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::account::Account;
 use super::balance::{Position, clamp_to_u64};
-use super::change::AccountCommand;
 use super::ids::AccountId;
 use super::quotas::AccountQuota;
 use super::usage::UsageRow;
@@ -74,13 +73,6 @@ pub struct Delivered {
     pub share: u32,
     pub has_exhausted: bool,
     pub has_final: bool,
-}
-
-impl AccountCommand {
-    /// Records deliveries.
-    pub fn delivered(marks: Vec<Delivered>, _protocol: u16) -> Self {
-        Self::MarkDelivered(marks)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

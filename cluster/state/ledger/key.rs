@@ -33,17 +33,6 @@ pub struct KeyValues<'a> {
     pub others: &'a [Option<Cow<'a, str>>],
 }
 
-/// How keys are computed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum KeyScheme {
-    /// A client's key includes its [`ClientOrigin`], and each header value has its own token bucket.
-    HeaderValues,
-}
-
-impl KeyScheme {
-    pub const NEWEST: Self = Self::HeaderValues;
-}
-
 /// The namespace of a client's name: equal names of different origins are different clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientOrigin<'a> {
@@ -205,17 +194,11 @@ pub fn share(secret: &[u8; 16], salt: ShareSalt<'_>, attribute: ShareKey<'_>) ->
 /// the ledger can evict (`header_keys`), a fixed window has bounds of its own, and the other such keys are
 /// folded into `Key::SHARED_SLOTS` slots.
 pub fn key(secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
-    key_in(limit_id(quota), secret, quota, values, KeyScheme::NEWEST)
+    key_in(limit_id(quota), secret, quota, values)
 }
 
-/// As [`key`], for a caller that knows the quota's [`limit_id`] and the cluster's scheme.
-pub fn key_in(
-    limit: LimitId,
-    secret: &[u8; 16],
-    quota: &Quota,
-    values: &KeyValues<'_>,
-    _scheme: KeyScheme,
-) -> Key {
+/// As [`key`], for a caller that knows the quota's [`limit_id`].
+pub fn key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values: &KeyValues<'_>) -> Key {
     let key = unshared_key_in(limit, secret, quota, values);
     let needs_flood_protection = quota.is_pre_auth()
         && !quota.is_fixed_window()

@@ -59,11 +59,6 @@ impl BucketView {
         self.bucket.report(session, lid, held, spent, &mut Tally::default())
     }
 
-    /// Adds tokens from a node's allowance.
-    pub(crate) fn add(&mut self, tokens: Tokens) {
-        self.bucket.add(tokens, self.level_max, &mut Tally::default());
-    }
-
     /// Grants at least `min` or nothing, at most `max`, for `ttl_ns` from the stamp.
     pub fn grant(&mut self, session: SessionId, min: Tokens, max: Tokens, ttl_ns: u64) -> GrantResult {
         let exp = ClusterTime(self.at.0.saturating_add(ttl_ns));

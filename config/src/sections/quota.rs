@@ -19,7 +19,6 @@ use crate::identity::parse_claim_name;
 use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
 use crate::kind::{Boolean, DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
 use crate::period::{BillingAnchor, Period, PeriodKind, TimeZone};
-use crate::protocol::{Feature, ProtocolVersion};
 use crate::reader::{ConfigValue, Diagnostics, Fields, nearest};
 use crate::section::{OwnName, Partial, Section, one_key};
 use crate::shape::Shape;
@@ -336,11 +335,11 @@ impl Quota {
         self.period.is_some() && self.key.iter().any(KeyPart::is_client_controlled)
     }
 
-    /// Whether `on_crash`, or its default under this cluster protocol, is `forgive`.
-    pub fn forgives_crashes(&self, protocol: u16) -> bool {
+    /// Whether `on_crash`, or its default, is `forgive`.
+    pub fn forgives_crashes(&self) -> bool {
         match self.on_crash {
             Some(on_crash) => on_crash == OnCrash::Forgive,
-            None => self.is_customer_balance() && protocol.supports(Feature::CreditPledges),
+            None => self.is_customer_balance(),
         }
     }
 

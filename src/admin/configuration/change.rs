@@ -392,7 +392,7 @@ impl Checked {
 
     fn into_plan(self) -> Result<ConfigPlan, stored_json::TooLarge> {
         let json = self.document.to_canonical_json();
-        stored_json::check_size(&stored_json::pack(&json, self.view.protocol)?, self.text.as_deref())?;
+        stored_json::check_size(&stored_json::pack(&json)?, self.text.as_deref())?;
         let changed = self.view.history.back().is_none_or(|active| active.json() != json);
         let changes = if changed {
             plan::changes(&self.view, &self.document, self.text.as_deref())

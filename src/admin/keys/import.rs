@@ -68,7 +68,7 @@ fn prepare(
         keys.push(key);
     }
     // Finds the conflicts that the leader would find, so that a dry run reports them too.
-    view.keyring.with_imported(&keys, view.protocol).map_err(|error| conflict(view, error))?;
+    view.keyring.with_imported(&keys).map_err(|error| conflict(view, error))?;
 
     let mut warnings = Vec::from_iter(revoked_secrets::check(principal, view, &keys)?);
     warnings.extend(scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes)));

@@ -56,7 +56,7 @@ mod tests {
         };
         let keys = [("c", "x"), ("b2", "y"), ("b1", "x"), ("b", "x"), ("a", "y")];
         let keys: Vec<ApiKey> = (0..).zip(keys).map(key).collect();
-        let keyring = Keyring::default().with_imported(&keys, state::PROTOCOL_MAX).expect("they fit");
+        let keyring = Keyring::default().with_imported(&keys).expect("they fit");
 
         for (query, expected) in [
             ("", "a b b1 b2 c"),

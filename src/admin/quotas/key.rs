@@ -13,7 +13,6 @@ use state::secret::SecretKey;
 
 use api::usage::UsageKey;
 use quota::named_key::{CLAIM, KeyError, KeyResolver};
-use state::key::KeyScheme;
 
 /// A wrong key would credit an account that no request uses, so a route must be one that charges the quota.
 /// If there is none, the callers of the quota service choose the names of routes.
@@ -63,7 +62,7 @@ pub fn resolve(
         routes.iter().map(|route| &**route),
         false,
     );
-    let resolved = resolver.resolve(&entries, KeyScheme::NEWEST)?;
+    let resolved = resolver.resolve(&entries)?;
     Ok((resolved.key, resolved.label.unwrap_or_default()))
 }
 

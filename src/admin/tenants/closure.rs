@@ -108,9 +108,8 @@ fn describe(accounts: &Accounts, id: AccountId, end: Minute) -> Option<ClosedQuo
 
 fn warnings(context: &TenantContext, closure: &PeriodClosure) -> Result<Vec<String>, TenantError> {
     let tenants = &context.view.tenants;
-    let records = [closure
-        .next_records(tenants, &context.document, context.view.protocol)?
-        .settings(&context.document, &closure.tenant)];
+    let records =
+        [closure.next_records(tenants, &context.document)?.settings(&context.document, &closure.tenant)];
     let due_change = closure.due_change(tenants);
 
     let mut warnings = Vec::new();

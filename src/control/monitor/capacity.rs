@@ -57,7 +57,7 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "api_keys",
         remedy: Some("Delete unused keys with `quorumgate key delete`"),
-        usage: |_, view| view.keyring.key_usage(view.protocol),
+        usage: |_, view| view.keyring.key_usage(),
     },
     Resource {
         name: "token_revocations",

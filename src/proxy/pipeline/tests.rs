@@ -206,9 +206,6 @@ impl AccountLedger for NoLedger {
     fn node(&self) -> Option<RaftId> {
         None
     }
-    fn protocol(&self) -> u16 {
-        state::PROTOCOL_MAX
-    }
 }
 
 /// One route at `/v1`.

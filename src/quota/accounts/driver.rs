@@ -110,7 +110,6 @@ impl AccountManager {
             // The node's ID can become known without a change of the accounts.
             state.accounts.mark_changed();
             state.follow_replica(shared, now);
-            state.holder.set_protocol(shared.ledger.protocol());
 
             let poll = state.holder.poll(now);
             state.reports_sent += poll.commands.len() as u64;

@@ -78,10 +78,6 @@ impl AccountLedger for MemoryLedger {
     fn node(&self) -> Option<RaftId> {
         Some(RaftId::BOOTSTRAP)
     }
-
-    fn protocol(&self) -> u16 {
-        self.log.lock().state.protocol()
-    }
 }
 
 /// The real state machine, holder and actor. Commands commit at once.

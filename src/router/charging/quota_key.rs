@@ -12,7 +12,7 @@ use http::HeaderMap;
 use smallvec::SmallVec;
 use state::accounts::{Label, LabelParts};
 use state::ids::{Key, LimitId};
-use state::key::{ClientOrigin, KeyScheme, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
+use state::key::{ClientOrigin, KeyValues, is_per_origin, key_in, limit_id, unshared_key_in};
 use state::secret::SecretKey;
 
 /// A quota's key expression on one route, compiled.
@@ -59,7 +59,7 @@ impl QuotaKey {
         let route_only = KeyValues { route: Some(route.as_str()), ..KeyValues::default() };
         // The key of a request without any values. It is the whole key if the quota counts at most by route.
         // For a key that depends on the identity, it identifies the entry in that identity's cache.
-        let anonymous = key_in(limit, &secret, &quota, &route_only, KeyScheme::NEWEST);
+        let anonymous = key_in(limit, &secret, &quota, &route_only);
 
         // The fewer inputs a key has, the less often `of` must hash it.
         let inputs = if quota.key.iter().any(KeyPart::is_client_controlled) || quota.is_per_model() {
@@ -238,7 +238,7 @@ impl QuotaKey {
         let key = if self.has_authenticated_header && self.values.is_empty() {
             unshared_key_in(self.limit, &self.secret, &self.quota, &values)
         } else {
-            key_in(self.limit, &self.secret, &self.quota, &values, KeyScheme::NEWEST)
+            key_in(self.limit, &self.secret, &self.quota, &values)
         };
 
         // Clients of the same name, such as an API key and a token's subject, get separate keys by the origin

@@ -22,7 +22,7 @@ pub fn measure_all(bench: &Bench) {
 
     print("counts for alerts and metrics", || {
         let size = StateSize::estimate(&view, accounts, active, &ActiveKeys::default());
-        (size, view.keyring.key_usage(state.protocol()), accounts.account_capacity())
+        (size, view.keyring.key_usage(), accounts.account_capacity())
     });
 
     let is_current = |id: AccountId| !accounts.has_ended(id);

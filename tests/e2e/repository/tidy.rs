@@ -144,7 +144,6 @@ fn comparisons_with_old_protocols_are_found() {
         "self.protocol().min(9)",
         "matches!(protocol, 2..=8)",
         "if (2..9).contains(&entry.protocol) {",
-        "protocol > FIRST_PROTOCOL",
     ] {
         assert!(compares_old_protocol(line), "{line}");
     }
@@ -175,7 +174,7 @@ fn old_rules_do_not_spread() {
 /// Whether a line compares a protocol with a number below 11.
 fn compares_old_protocol(line: &str) -> bool {
     let code = without_comment(line).replace("()", "").replace(' ', "");
-    let is_old = |word: &str| word == "FIRST_PROTOCOL" || word.parse().is_ok_and(|number: u16| number < 11);
+    let is_old = |word: &str| word.parse().is_ok_and(|number: u16| number < 11);
     let is_protocol = |word: &str| word.contains("protocol") && !word.contains("proxy");
 
     let operators = ["<=", ">=", "==", "!=", "<", ">", ".min(", ".max(", ".contains(&"];

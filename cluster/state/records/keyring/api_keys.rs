@@ -132,7 +132,7 @@ impl KeyCapacity {
 
 impl Keyring {
     /// The number of API keys, and the tenant that has the most.
-    pub fn key_usage(&self, _protocol: u16) -> Usage {
+    pub fn key_usage(&self) -> Usage {
         let largest = self.tenant_with_most_keys();
         let largest = largest.map(|(tenant, count)| (Owner::Tenant(tenant.clone()), count));
         Usage::new(self.key_count() as u64, KeyCapacity::MAX.0 as u64, largest)
@@ -160,7 +160,7 @@ impl Keyring {
     ///
     /// # Errors
     /// That of the first key that cannot be created.
-    pub fn with_imported(&self, keys: &[ApiKey], _protocol: u16) -> Result<Self, KeyringError> {
+    pub fn with_imported(&self, keys: &[ApiKey]) -> Result<Self, KeyringError> {
         self.with_created(keys, OldRules::NONE)
     }
 

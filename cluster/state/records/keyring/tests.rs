@@ -366,10 +366,7 @@ fn keys_are_listed_by_name_and_by_tenant() {
     assert_eq!((keyring.keys_of(&b).count(), keyring.key_count_of(&b)), (66, 66));
     let with_settings: Vec<_> = keyring.keys_with_settings_of(&b).map(|(key, _)| key.name.as_str()).collect();
     assert_eq!(with_settings, ["k4"]);
-    assert_eq!(
-        keyring.key_usage(PROTOCOL_MAX).top.map(|top| (top.owner, top.used)),
-        Some(("tenant a".to_owned(), 67))
-    );
+    assert_eq!(keyring.key_usage().top.map(|top| (top.owner, top.used)), Some(("tenant a".to_owned(), 67)));
 
     let mut restored = Keyring::default();
     keyring.parts().for_each(|part| assert_eq!(restored.restore(part), None));

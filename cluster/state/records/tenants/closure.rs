@@ -62,7 +62,6 @@ impl PeriodClosure {
         &self,
         tenants: &Tenants,
         document: &GatewayConfiguration,
-        _protocol: u16,
     ) -> Result<Tenants, TenantsError> {
         self.next_records_within(tenants, document, TenantCapacity::MAX)
     }

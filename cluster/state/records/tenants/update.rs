@@ -52,21 +52,6 @@ pub enum TenantWrite {
     Update(TenantUpdate),
 }
 
-impl TenantWrite {
-    /// The change to log.
-    pub(crate) fn resolve(
-        self,
-        _tenants: &Tenants,
-        _document: &GatewayConfiguration,
-        _protocol: u16,
-    ) -> Result<TenantsChange, TenantsError> {
-        match self {
-            Self::Change(change) => Ok(change),
-            Self::Update(update) => Ok(TenantsChange::Merge(vec![update])),
-        }
-    }
-}
-
 impl Tenants {
     /// Checks the updates in a change against the current settings, and turns those that apply now into whole
     /// records.

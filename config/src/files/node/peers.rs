@@ -10,6 +10,7 @@ use super::values::{FilePath, is_loopback, parse_host_port, parse_socket};
 use crate::declare::section;
 use crate::ids::NodeName;
 use crate::kind::{DurationIn, Kind, Number, Words, map, name, text};
+use crate::protocol::PROTOCOL_MIN;
 use crate::reader::{ConfigValue, Diagnostics, Fields};
 use crate::section::{Partial, Source, section};
 use crate::shape::{Key, Presence, Shape};
@@ -71,7 +72,7 @@ struct ProtocolMax;
 
 impl ProtocolMax {
     /// From the oldest protocol at which a node runs.
-    const RANGE: RangeInclusive<u16> = 11..=1_000;
+    const RANGE: RangeInclusive<u16> = PROTOCOL_MIN..=1_000;
 }
 
 impl Kind for ProtocolMax {

@@ -12,7 +12,6 @@ use quota::named_key::{KeyEntry, NamedKey};
 use quota::{Charge, QuotaRule};
 use smallvec::SmallVec;
 use state::ids::Key;
-use state::key::KeyScheme;
 
 use super::{Counter, NamedQuota, NamedQuotas};
 use crate::RouteRule;
@@ -140,7 +139,7 @@ impl Check {
     }
 
     fn resolve<'a>(&self, named: &NamedQuota, key: &[KeyEntry<'a>]) -> Result<NamedKey<'a>, CallError> {
-        let resolved = named.resolver.resolve(key, KeyScheme::NEWEST);
+        let resolved = named.resolver.resolve(key);
         resolved.map_err(|error| CallError::Key { quota: named.quota.name.clone(), error })
     }
 
