@@ -29,7 +29,7 @@ pub use crate::recover::peers::PeerConflict;
 use crate::recover::{self, Recovered};
 
 /// A download that takes longer is aborted, because it keeps an old state in memory and blocks other backups.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_hours(1);
 /// Encoded records that wait for the client.
 const QUEUE_MAX: usize = 2;
 /// The only file that a locked, empty data directory contains.
@@ -239,6 +239,8 @@ impl Reader {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use state::codec;
     use world::UnixMs;
 
@@ -289,17 +291,17 @@ mod tests {
     fn every_truncation_and_every_changed_byte_is_detected() {
         let content = Content::default();
         let file = chunks(&info(&content), &content).concat();
-        assert!(matches!(verify(&[]), Err(InvalidBackup::NotBackup)));
+        assert_matches!(verify(&[]), Err(InvalidBackup::NotBackup));
         for len in 1..file.len() {
-            assert!(matches!(verify(&file[..len]), Err(InvalidBackup::Truncated { .. })), "{len} bytes");
+            assert_matches!(verify(&file[..len]), Err(InvalidBackup::Truncated { .. }), "{len} bytes");
         }
         for at in 0..file.len() {
             let mut damaged = file.clone();
             damaged[at] ^= 0x10;
             assert!(verify(&damaged).is_err(), "byte {at}");
         }
-        assert!(matches!(verify(&[&file[..], b"\n"].concat()), Err(InvalidBackup::Damaged { .. })));
-        assert!(matches!(verify(b"routes: []\n"), Err(InvalidBackup::NotBackup)));
+        assert_matches!(verify(&[&file[..], b"\n"].concat()), Err(InvalidBackup::Damaged { .. }));
+        assert_matches!(verify(b"routes: []\n"), Err(InvalidBackup::NotBackup));
     }
 
     #[test]
@@ -307,7 +309,7 @@ mod tests {
         let content = content();
         let mut chunks = chunks(&info(&content), &content);
         chunks.remove(2);
-        assert!(matches!(verify(&chunks.concat()), Err(InvalidBackup::Damaged { .. })));
+        assert_matches!(verify(&chunks.concat()), Err(InvalidBackup::Damaged { .. }));
     }
 
     #[test]

@@ -20,9 +20,9 @@ use crate::tls::{CredentialError, Pem, PemFile, Tls, TlsError};
 /// How often the files are checked for changes.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// A certificate that expires within this time causes a warning.
-pub(crate) const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+pub(crate) const EXPIRES_SOON: Duration = Duration::from_hours(14 * 24);
 /// How often that warning is logged.
-const WARN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const WARN_INTERVAL: Duration = Duration::from_hours(24);
 const PEM_BYTES_MAX: usize = 1 << 20;
 
 /// State of the active certificate, for readiness and metrics.
@@ -264,7 +264,7 @@ mod tests {
         let mut status = CertificateStatus { expires: Some(UnixMs(100 * day)), refused: None };
         // given a certificate that expires on day 100, there is no warning up to day 86
         assert_eq!(status.problem(UnixMs(86 * day)), None);
-        assert_eq!(status.remaining(UnixMs(99 * day)), Some(Duration::from_secs(86_400)));
+        assert_eq!(status.remaining(UnixMs(99 * day)), Some(Duration::from_hours(24)));
         // and there is one afterwards
         let message = status.problem(UnixMs(86 * day + 1)).expect("less than 14 days");
         assert!(message.contains("expires in 13 days 23 h: renew it"), "{message}");

@@ -263,7 +263,7 @@ mod tests {
         let mut clock = ClusterClock::restarted(tau_ms(3_000), 42, mono_ms(0));
         // when one node reports an earlier time, and one a later time
         assert_eq!(clock.adopt(tau_ms(3_050), 42, mono_ms(100)), Duration::ZERO);
-        assert_eq!(clock.adopt(tau_ms(63_100), 42, mono_ms(100)), Duration::from_secs(60));
+        assert_eq!(clock.adopt(tau_ms(63_100), 42, mono_ms(100)), Duration::from_mins(1));
         // then it stamps from the later one
         clock.lead(5, 42);
         assert_eq!(clock.stamp(5, tau_ms(3_000), mono_ms(110)), Some(tau_ms(63_110)));

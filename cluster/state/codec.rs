@@ -212,6 +212,8 @@ pub fn open(kind: Kind, record: &[u8]) -> Result<&[u8], CodecError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -220,7 +222,7 @@ mod tests {
         let mut bytes = vec![253];
         bytes.extend_from_slice(&(1u64 << 60).to_le_bytes());
         // when they are decoded, then that fails
-        assert!(matches!(decode::<String>(&bytes), Err(CodecError::Unreadable { .. })));
+        assert_matches!(decode::<String>(&bytes), Err(CodecError::Unreadable { .. }));
     }
 
     #[test]
@@ -229,7 +231,7 @@ mod tests {
         let mut bytes = encode(&7u64);
         bytes.push(0);
         // when they are decoded, then the extra byte is an error
-        assert!(matches!(decode::<u64>(&bytes), Err(CodecError::Rest { rest: 1, .. })));
+        assert_matches!(decode::<u64>(&bytes), Err(CodecError::Rest { rest: 1, .. }));
     }
 
     #[test]

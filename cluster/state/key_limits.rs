@@ -55,7 +55,7 @@ impl State {
     pub(crate) fn overrides_of(&self, api_key: &ApiKey, settings: &KeySettings) -> Vec<KeyOverride> {
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return Vec::new() };
         let id = api_key.tenant.as_ref();
-        let tenant = id.map(|id| self.tenants().effective(document, id)).unwrap_or_default();
+        let tenant = id.map_or_default(|id| self.tenants().effective(document, id));
         let quotas = document.quotas.iter().filter(|quota| quota.is_per_client());
         let overrides = quotas
             .map(|quota| (quota_key_of(api_key, quota, &secret), settings.limit_override(quota, tenant)));

@@ -343,7 +343,7 @@ impl Lender {
     /// the term is about to finish.
     pub fn failed(&mut self) -> Vec<TicketReply> {
         self.batches.unblock();
-        self.pending.pop_front().map(PendingEntry::lost).unwrap_or_default()
+        self.pending.pop_front().map_or_default(PendingEntry::lost)
     }
 
     /// Call when leadership is lost. Replies to every pending ticket.

@@ -162,7 +162,7 @@ impl EffectiveLimits {
     }
 
     fn key_quotas(&self) -> Arc<BTreeMap<LimitId, Quota>> {
-        self.references.as_ref().map(|references| Arc::clone(&references.key_quotas)).unwrap_or_default()
+        self.references.as_ref().map_or_default(|references| Arc::clone(&references.key_quotas))
     }
 }
 

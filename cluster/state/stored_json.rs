@@ -81,6 +81,8 @@ fn decompress(encoded: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use world::UnixMs;
 
     use super::*;
@@ -111,7 +113,7 @@ mod tests {
     fn json_that_does_not_compress_enough_is_rejected() {
         let noise = (0..400_000).flat_map(|number| Digester::new().number(number).finish().to_le_bytes());
         let json = STANDARD.encode(noise.collect::<Vec<u8>>());
-        assert!(matches!(pack(&json), Err(TooLarge::Compressed(_))));
+        assert_matches!(pack(&json), Err(TooLarge::Compressed(_)));
     }
 
     #[test]
@@ -133,7 +135,7 @@ mod tests {
         let mut cluster = Cluster::bootstrapped();
         for stored in ["zstd:", "zstd:!", &compress(&json)[..45], &oversized] {
             let outcome = cluster.apply(change(stored, 1)).document;
-            assert!(matches!(outcome, Some(Err(ConfigChangeError::Unreadable(_)))), "{outcome:?}");
+            assert_matches!(outcome, Some(Err(ConfigChangeError::Unreadable(_))));
         }
         assert_eq!(cluster.state.revision(), Revision(0));
     }

@@ -30,7 +30,7 @@ pub(crate) const TTL: Duration = Duration::from_millis(6_250);
 /// How often a gateway renews its rate shares, which have the TTL of a lease.
 pub const SHARES_RENEWED_EVERY: Duration = Duration::from_secs(2);
 /// How long the ledger keeps an idle session, in cluster time.
-pub(crate) const SESSION_TTL: Duration = Duration::from_secs(60);
+pub(crate) const SESSION_TTL: Duration = Duration::from_mins(1);
 /// How often a gateway renews an idle session.
 pub const SESSION_RENEWED_EVERY: Duration = Duration::from_secs(24);
 /// How often a gateway reports all its draws. That renews its permit to draw, which has the TTL of a lease.

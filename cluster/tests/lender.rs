@@ -1,6 +1,8 @@
 //! The responses of a [`Lender`] to single requests, over the real replicated state. The gateway's
 //! closed-loop tests cover many concurrent gateways.
 
+use std::assert_matches;
+
 use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, QuotaName};
 use config::quota::{Limit, Quota};
@@ -96,7 +98,7 @@ impl Ledger {
             draws: Default::default(),
         };
         let outcome = ledger.apply(&entry);
-        assert!(matches!(outcome.document, Some(Ok(_))), "the document is accepted: {outcome:?}");
+        assert_matches!(outcome.document, Some(Ok(_)), "the document is accepted: {outcome:?}");
         ledger
     }
 

@@ -67,7 +67,7 @@ async fn the_commit_index_is_persisted_without_other_writes() {
     // when its last entry is committed, and nothing else is written
     log.save_committed(Some(last)).await.expect("it is noted");
     // then the commit index reaches the disk
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    let until = std::time::Instant::now() + std::time::Duration::from_mins(1);
     while backend.load().expect("it can be read").committed.is_none() {
         assert!(std::time::Instant::now() < until, "it was not written");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -35,7 +35,7 @@ use world::World;
 
 use crate::loopback;
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 /// A call that is lost in an election is repeated after this time. It must exceed a commit on a slow disk.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 

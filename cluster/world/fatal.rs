@@ -161,6 +161,8 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -172,7 +174,7 @@ mod tests {
         signal.raise(Fatal::Internal("the Raft core stopped".to_owned()));
         // then the disk error is reported
         let why = raised.borrow().clone().expect("it was raised");
-        assert!(matches!(why, Fatal::Storage(_)), "{why:?}");
+        assert_matches!(why, Fatal::Storage(_));
         for part in ["/var/lib/gate", "writing the log", "no storage space", "free up disk space"] {
             assert!(why.to_string().contains(part), "{part} in {why}");
         }
@@ -181,8 +183,8 @@ mod tests {
     #[test]
     fn a_missing_address_is_worth_a_restart_and_a_taken_port_is_not() {
         let fatal = |kind: ErrorKind| Fatal::listen("http.listen", ([192, 0, 2, 1], 80).into(), &kind.into());
-        assert!(matches!(fatal(ErrorKind::AddrNotAvailable), Fatal::Restart(_)));
-        assert!(matches!(fatal(ErrorKind::AddrInUse), Fatal::Setup(_)));
+        assert_matches!(fatal(ErrorKind::AddrNotAvailable), Fatal::Restart(_));
+        assert_matches!(fatal(ErrorKind::AddrInUse), Fatal::Setup(_));
     }
 
     #[test]

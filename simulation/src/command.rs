@@ -212,10 +212,10 @@ impl PlanArgs {
             files.iter().map(|file| format!(" {flag} {}", file.display())).collect()
         };
         let one = |flag, file: &Option<PathBuf>| files(flag, file.as_slice());
-        let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-        let time = self.for_ms.map(|ms| format!(" --for {}", duration::show(ms))).unwrap_or_default();
+        let nodes = self.nodes.map_or_default(|nodes| format!(" --nodes {nodes}"));
+        let time = self.for_ms.map_or_default(|ms| format!(" --for {}", duration::show(ms)));
         let workload = Workload::WORDS.iter().find(|(_, workload)| Some(*workload) == self.workload);
-        let workload = workload.map(|(word, _)| format!(" --workload {word}")).unwrap_or_default();
+        let workload = workload.map_or_default(|(word, _)| format!(" --workload {word}"));
         let only: String = self.only.iter().map(|kind| format!(" --only {kind}")).collect();
         let without: String = self.without.iter().map(|kind| format!(" --without {kind}")).collect();
         let calm = if self.calm { " --calm" } else { "" };

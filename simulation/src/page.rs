@@ -246,7 +246,7 @@ fn lane_name(name: &str, top: f64) -> String {
 /// Shades the faults, and marks the recovery and the violation.
 fn marks(run: &Timeline, span: Span, broken_at: Option<TrueNs>, bottom: f64) -> String {
     let mark = |at: Option<TrueNs>, class, title: &str| {
-        at.map(|at| span.mark(at, class, 0.0, bottom, title)).unwrap_or_default()
+        at.map_or_default(|at| span.mark(at, class, 0.0, bottom, title))
     };
     let shades =
         run.faults.iter().map(|fault| span.bar(fault.from, fault.until, 0.0, bottom, "shade", &fault.what));

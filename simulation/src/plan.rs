@@ -297,7 +297,7 @@ fn client(client: &ClientPlan) -> String {
         None => format!("rate: {rate}"),
     };
 
-    let mut optional = address.map(|number| format!(", address: {number}")).unwrap_or_default();
+    let mut optional = address.map_or_default(|number| format!(", address: {number}"));
     if *tenants > 1 {
         optional += &format!(", tenants: {tenants}");
     }
@@ -320,7 +320,7 @@ fn client(client: &ClientPlan) -> String {
     if *renews_credential {
         optional += ", retry_credential: renewed";
     }
-    let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
+    let client = client.as_ref().map_or_default(|client| format!(", client: {}", word(client)));
     format!(
         "{{route: {}, tenant: {}{client}, {times}, at_once: {at_once}, spread: {spread}, method: {}, \
          token: {}, protocol: {}{optional}}}",

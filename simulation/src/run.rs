@@ -108,7 +108,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     };
 
     let tally = Tally::of(&checker.expected.requests, recorder.take_observations(), plan);
-    let charts = timeline.as_ref().map(|timeline| page::charts(timeline, &report)).unwrap_or_default();
+    let charts = timeline.as_ref().map_or_default(|timeline| page::charts(timeline, &report));
     if let (Some(file), Some(timeline)) = (&files.report, &timeline) {
         std::fs::write(file, page::page(timeline, &report, &charts)).map_err(FileError::at(file))?;
     }

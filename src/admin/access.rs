@@ -16,8 +16,6 @@ pub mod misplaced_secrets;
 pub mod provisioner;
 mod team;
 
-use std::convert::Infallible;
-
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use config::ids::TeamName;
@@ -44,10 +42,10 @@ impl Principal {
 }
 
 impl<S: Sync> FromRequestParts<S> for Principal {
-    type Rejection = Infallible;
+    type Rejection = !;
 
     /// A request that did not pass authentication has the lowest role.
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
     }
 }

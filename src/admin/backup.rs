@@ -1,6 +1,5 @@
 //! `/v1/cluster/backup`: streams a backup of the replicated state.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use api::backup::BackupFile;
@@ -29,7 +28,7 @@ pub async fn create(
     let body = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(move |chunk| {
         connection.set_busy();
         connection.set_waiting();
-        Ok::<_, Infallible>(chunk)
+        Ok::<_, !>(chunk)
     });
     let headers = [(header::CONTENT_TYPE, BackupFile::MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")];
     Ok((headers, Body::from_stream(body)).into_response())

@@ -285,7 +285,7 @@ fn key_info(admin: &AdminState, view: &View, key: &ApiKey, now: UnixMs) -> KeyIn
     let ms = |time: Option<UnixMs>| time.map(|time| time.0);
     let own = view.keyring.settings(&key.name);
     KeyInfo {
-        limits: own.map(|own| settings::limits(view, own)).unwrap_or_default(),
+        limits: own.map_or_default(|own| settings::limits(view, own)),
         models: own
             .and_then(|own| own.models.as_ref())
             .map(|models| models.iter().map(ToString::to_string).collect()),

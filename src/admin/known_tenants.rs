@@ -176,7 +176,7 @@ impl<'a> KnownTenants<'a> {
             self.first_labels().filter(|label| is_of_tenant(label.tenant())).filter_map(Label::client),
         );
         let hint = similar(client, names.into_iter());
-        let owner = tenant.map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
+        let owner = tenant.map_or_default(|tenant| format!(" of tenant {tenant}"));
         Some(format!("Client {client}{owner} is unknown: it has no API key or usage{}", end(hint)))
     }
 

@@ -130,7 +130,7 @@ impl Requested {
         struct Adjustment {
             key: Requested,
         }
-        let in_path = head.extract::<Path<String>>().await.map(|Path(name)| name).unwrap_or_default();
+        let in_path = head.extract::<Path<String>>().await.map_or_default(|Path(name)| name);
 
         match names {
             Names::TenantInPath => Self { tenant: TenantId::parse(&in_path).ok(), ..Self::default() },
@@ -183,7 +183,7 @@ impl Requested {
             warnings.extend(known.case_mismatches(&imported_tenants(operation.body_content, body)));
         }
 
-        let advice = operation.if_misspelled.map(|advice| format!(" {advice}")).unwrap_or_default();
+        let advice = operation.if_misspelled.map_or_default(|advice| format!(" {advice}"));
         Report { warnings: warnings.into_iter().map(|warning| warning + &advice).collect(), ..report }
     }
 

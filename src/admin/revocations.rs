@@ -27,10 +27,10 @@ use super::rejection::AdminRejection;
 use super::{AdminState, stale_nodes, time};
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
-const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
+const DEFAULT_RETENTION: Duration = Duration::from_hours(366 * 24);
 /// The retention if it also covers client certificates or the callers of an auth service, whose lifetime the
 /// gateway does not limit.
-const LONG_RETENTION: Duration = Duration::from_secs(3_660 * 86_400);
+const LONG_RETENTION: Duration = Duration::from_hours(3_660 * 24);
 const ID_BYTES_MAX: usize = RevokeRequest::ID_BYTES_MAX;
 
 #[derive(Debug, thiserror::Error)]

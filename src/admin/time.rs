@@ -14,7 +14,7 @@ use super::rejection::AdminRejection;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How much sooner than requested a credential may expire.
-const UNCERTAINTY_MAX: Duration = Duration::from_secs(60);
+const UNCERTAINTY_MAX: Duration = Duration::from_mins(1);
 
 /// The time according to a majority of the voters.
 pub async fn now(admin: &AdminState) -> Result<TimeRange, AdminRejection> {

@@ -17,7 +17,7 @@ pub async fn list(State(state): State<Arc<AdminState>>) -> Json<Versions> {
     let versions = routes.filter_map(|route| {
         let lifecycle = route.lifecycle.as_ref()?;
         let callers = by_version.get(&(route.name.clone(), lifecycle.version.clone()));
-        let (top, others) = callers.map(|callers| callers.top()).unwrap_or_default();
+        let (top, others) = callers.map_or_default(|callers| callers.top());
         let top = top.into_iter().map(|(tenant, calls)| VersionCaller {
             tenant: tenant.map(ToString::to_string),
             requests: calls.count,

@@ -242,7 +242,7 @@ impl From<String> for OperationResult {
     fn from(encoded: String) -> Self {
         match encoded.as_str() {
             "done" => Self::Done,
-            other => Self::Failed(other.strip_prefix("failed: ").unwrap_or(other).to_owned()),
+            other => Self::Failed(other.trim_prefix("failed: ").to_owned()),
         }
     }
 }

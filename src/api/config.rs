@@ -469,6 +469,8 @@ pub struct ConfigTrial {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -482,7 +484,7 @@ mod tests {
     fn a_response_is_a_plan_only_if_it_lists_changes() {
         let decode = |json: &str| ChangeResponse::decode(json.as_bytes()).expect("a valid response");
         let response = decode(r#"{"revision": 2, "changes": []}"#);
-        assert!(matches!(response, ChangeResponse::Plan(plan) if plan.revision == 2));
-        assert!(matches!(decode(r#"{"revision": 2}"#), ChangeResponse::Applied(applied) if applied.changed));
+        assert_matches!(response, ChangeResponse::Plan(plan) if plan.revision == 2);
+        assert_matches!(decode(r#"{"revision": 2}"#), ChangeResponse::Applied(applied) if applied.changed);
     }
 }

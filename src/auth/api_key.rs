@@ -46,7 +46,7 @@ pub enum InvalidKeyHash {
 /// # Errors
 /// See [`InvalidKeyHash`].
 pub fn parse_hash(text: &str) -> Result<KeyHash, InvalidKeyHash> {
-    let digits = text.strip_prefix("\\x").unwrap_or(text);
+    let digits = text.trim_prefix("\\x");
     let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok().or_else(|| STANDARD.decode(text).ok());
 
     let parsed = KeyHash(bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(InvalidKeyHash::Syntax)?);

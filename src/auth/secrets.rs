@@ -253,6 +253,8 @@ fn each_key<E: fmt::Display>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -275,12 +277,12 @@ mod tests {
         let utf16 = format!("\u{feff}{plain}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
         let utf8 = [format!("{plain}\r\n"), format!("{plain}\r"), format!("\u{feff}{plain}")];
         let utf32 = format!("\u{feff}{plain}").chars().map(u32::from).flat_map(u32::to_le_bytes).collect();
-        assert!(matches!(Secret::from_bytes(utf32), Err(SecretError::Encoding(_))));
+        assert_matches!(Secret::from_bytes(utf32), Err(SecretError::Encoding(_)));
         for file in utf8.map(String::into_bytes).into_iter().chain([utf16]) {
             let secret = Secret::from_bytes(file.clone()).expect("long enough");
             assert_eq!(secret.expose(), plain.as_bytes());
             let verbatim = secret.verbatim().expect("it differs");
-            assert_eq!(verbatim.expose(), file.strip_suffix(b"\n").unwrap_or(&file));
+            assert_eq!(verbatim.expose(), file.trim_suffix(b"\n"));
             assert_eq!(verbatim.fingerprint(), secret.fingerprint());
         }
         let binary = [vec![0xff; 32], vec![b'\r']].concat();

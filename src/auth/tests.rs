@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -184,7 +185,7 @@ fn a_token_whose_key_a_later_revision_lacks_is_not_served_from_the_cache() {
     let (second, _) = Verifiers::compile(Revision(2), &[changed], |_| Ok(secret()));
     let rule = CredentialRule { verifiers: Arc::new(second), ..rule() };
     // then the token is rejected
-    assert!(matches!(request(&tokens, rule, &value, NOW), Err(AuthError::Invalid { .. })));
+    assert_matches!(request(&tokens, rule, &value, NOW), Err(AuthError::Invalid { .. }));
 }
 
 #[test]
@@ -195,10 +196,10 @@ fn a_cached_token_is_checked_against_each_routes_requirements() {
     assert!(request(&tokens, rule(), &value, NOW).is_ok());
     // then another route may require other scopes or another issuer
     let admin = CredentialRule { scopes: Arc::from(["admin".into()]), ..rule() };
-    assert!(matches!(request(&tokens, admin, &value, NOW), Err(AuthError::InsufficientScope { .. })));
+    assert_matches!(request(&tokens, admin, &value, NOW), Err(AuthError::InsufficientScope { .. }));
     let foreign =
         CredentialRule { issuers: Box::new([IssuerName::parse("other").expect("a name")]), ..rule() };
-    assert!(matches!(request(&tokens, foreign, &value, NOW), Err(AuthError::Invalid { .. })));
+    assert_matches!(request(&tokens, foreign, &value, NOW), Err(AuthError::Invalid { .. }));
 }
 
 #[test]
@@ -233,7 +234,7 @@ fn a_minted_token_is_accepted() {
         client: "developer",
         scopes: &["read", "write"],
         claims: &[("plan".to_owned(), vec!["gold".to_owned()])].into(),
-        lifetime: std::time::Duration::from_secs(60),
+        lifetime: std::time::Duration::from_mins(1),
     };
     let token = jwt::mint::mint(&bytes, &grant, NOW).expect("long enough");
     // then the token is valid for its lifetime
@@ -278,7 +279,7 @@ fn a_token_that_routing_has_verified_is_not_verified_again() {
     let other =
         AccessRule::Credential(CredentialRule { scopes: Arc::from(["admin".into()]), ..rule.clone() });
     let rejection = authenticate(&tokens, &other, &headers, look(), NOW);
-    assert!(matches!(rejection, Err(AuthError::InsufficientScope { .. })));
+    assert_matches!(rejection, Err(AuthError::InsufficientScope { .. }));
     let (second, _) = Verifiers::compile(Revision(2), &[], |_| Ok(secret()));
     let other = AccessRule::Credential(CredentialRule { verifiers: Arc::new(second), ..rule.clone() });
     assert!(authenticate(&tokens, &other, &headers, look(), NOW).is_err());
@@ -348,19 +349,20 @@ fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
     }
 
     // the Basic user name must be the key's name
-    assert!(matches!(request(with_keys(), "Basic eDpxZ19jaQ==", NOW), Err(AuthError::Invalid { .. })));
-    assert!(
-        matches!(request(rule(), "Bearer qg_ci", NOW), Err(AuthError::Invalid { .. })),
+    assert_matches!(request(with_keys(), "Basic eDpxZ19jaQ==", NOW), Err(AuthError::Invalid { .. }));
+    assert_matches!(
+        request(rule(), "Bearer qg_ci", NOW),
+        Err(AuthError::Invalid { .. }),
         "a route without API keys"
     );
-    assert!(matches!(request(with_keys(), "Bearer qg_no", NOW), Err(AuthError::Invalid { .. })));
+    assert_matches!(request(with_keys(), "Bearer qg_no", NOW), Err(AuthError::Invalid { .. }));
     assert_eq!(request(with_keys(), "Bearer qg_bare", NOW), Err(AuthError::MissingClaim { claim: None }));
     assert_eq!(cluster.tokens.api_key_usage().last_used("ci"), Some(UnixMs(NOW.0 - NOW.0 % 60_000)));
     assert_eq!(request(with_keys(), "Bearer qg_ci", UnixMs(NOW.0 + 1_000)), Err(AuthError::Expired));
 
     // when it is deleted, then the next request is rejected, though the key was in the cache
     cluster.change(KeyringChange::Delete(KeyName::parse("ci").expect("a name")));
-    assert!(matches!(request(with_keys(), "Bearer qg_ci", NOW), Err(AuthError::Invalid { .. })));
+    assert_matches!(request(with_keys(), "Bearer qg_ci", NOW), Err(AuthError::Invalid { .. }));
 }
 
 #[test]
@@ -592,12 +594,12 @@ async fn concurrent_requests_share_one_introspection_and_its_result_is_cached() 
     // a rejected token is not introspected again immediately
     auth.respond(Some(json!({"active": false})));
     for _ in 0..3 {
-        assert!(matches!(auth.request("another-one").await, Err(AuthError::Invalid { .. })));
+        assert_matches!(auth.request("another-one").await, Err(AuthError::Invalid { .. }));
     }
     assert_eq!(auth.calls(), 1);
     // a token for another audience is rejected
     auth.respond(Some(json!({"active": true, "aud": "shop"})));
-    assert!(matches!(auth.request("a-third-one").await, Err(AuthError::Invalid { .. })));
+    assert_matches!(auth.request("a-third-one").await, Err(AuthError::Invalid { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -724,7 +726,7 @@ fn a_cached_key_follows_its_pause_and_its_scopes_at_once() {
 
     // when it loses its scope, then neither works
     edit(KeyEdit { scopes: Some(Vec::new()), ..KeyEdit::default() });
-    assert!(matches!(send(), Err(AuthError::InsufficientScope { .. })));
+    assert_matches!(send(), Err(AuthError::InsufficientScope { .. }));
     assert!(!cluster.tokens.is_still_valid(&identity, NOW));
 }
 

@@ -337,7 +337,7 @@ async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<E
 
 pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode, CommandError> {
     print_warnings(&reply.value.warnings);
-    let memory = reply.value.memory.as_ref().map(memory_lines).unwrap_or_default();
+    let memory = reply.value.memory.as_ref().map_or_default(memory_lines);
     print_reply(format, reply, |plan| match plan.changes.as_slice() {
         [] => format!("No changes: the configuration matches revision {}.\n{memory}", plan.revision),
         changes => format!(

@@ -185,7 +185,7 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
         // The ID must be the same wherever the files are checked out.
         let error = error.to_string();
         let base = folder.join("").display().to_string();
-        if let Some(message) = suppressions.label(path, error.strip_prefix(base.as_str()).unwrap_or(&error)) {
+        if let Some(message) = suppressions.label(path, error.trim_prefix(base.as_str())) {
             warnings += &render_at(name, text, Severity::Warning, path, &message);
         }
     }

@@ -6,7 +6,6 @@
 //! - Anything else: 200 with the method, target and headers as JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,10 +138,7 @@ impl Drop for Echo {
     }
 }
 
-async fn respond(
-    request: Request<Incoming>,
-    recorder: Arc<Recorder>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, recorder: Arc<Recorder>) -> Result<Response<Full<Bytes>>, !> {
     recorder.record(request.headers());
     let (head, body) = request.into_parts();
     let received = body.collect().await.map(|body| body.to_bytes().len()).unwrap_or(0);

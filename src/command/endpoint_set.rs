@@ -119,7 +119,7 @@ async fn list(admin: AdminArgs, format: Format) -> Result<ExitCode, CommandError
 fn describe(set: &EndpointSetInfo) -> String {
     let mut lines = format!("{}{}\n", set.name, if set.endpoints.is_empty() { " (empty)" } else { "" });
     for SetEndpoint { address, terminating, zone } in &set.endpoints {
-        let zone = zone.as_ref().map(|zone| format!("@{zone}")).unwrap_or_default();
+        let zone = zone.as_ref().map_or_default(|zone| format!("@{zone}"));
         lines += &format!("  {address}{zone}{}\n", if *terminating { " (terminating)" } else { "" });
     }
     lines

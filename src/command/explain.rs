@@ -75,8 +75,8 @@ fn explain_recent(failed: &FailedRequests) -> String {
 
 fn charge_line(QuotaCharge { quota, unit, reserved, used, lost, waived, usage_id }: &QuotaCharge) -> String {
     let lost = if lost == "0" { String::new() } else { format!(", lost {lost} (not billed)") };
-    let waived = waived.as_ref().map(|amount| format!(", of which {amount} waived")).unwrap_or_default();
-    let row = usage_id.as_ref().map(|id| format!(", in usage row {id}")).unwrap_or_default();
+    let waived = waived.as_ref().map_or_default(|amount| format!(", of which {amount} waived"));
+    let row = usage_id.as_ref().map_or_default(|id| format!(", in usage row {id}"));
     format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}{waived}{row}")
 }
 
@@ -104,7 +104,7 @@ fn usage_line(usage: &MeteredUsage) -> String {
 fn explain(record: &RequestRecord) -> String {
     let RequestRecord { method, status, node, address, attempts, .. } = record;
     let optional = |prefix: &str, value: &Option<String>| {
-        value.as_ref().map(|value| format!("{prefix}{value}")).unwrap_or_default()
+        value.as_ref().map_or_default(|value| format!("{prefix}{value}"))
     };
 
     let path = record.path.as_deref().unwrap_or("request");

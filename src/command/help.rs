@@ -53,7 +53,7 @@ pub(super) fn grouped(command: clap::Command) -> clap::Command {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for name in names {
             let about = command.find_subcommand(name).and_then(clap::Command::get_about);
-            let about = about.map(StyledStr::to_string).unwrap_or_default();
+            let about = about.map_or_default(StyledStr::to_string);
             template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
         }
     }

@@ -130,8 +130,8 @@ fn operator_table(operators: &[OperatorInfo]) -> String {
 fn operator_row(operator: &OperatorInfo) -> [String; 3] {
     let expiry =
         operator.ends_ms.map_or("never expires".to_owned(), |ms| format!("expires {}", print::date(ms)));
-    let team = operator.team.as_ref().map(|team| format!("  team {team}")).unwrap_or_default();
-    let with = operator.with.as_ref().map(|with| format!("  with {with}")).unwrap_or_default();
+    let team = operator.team.as_ref().map_or_default(|team| format!("  team {team}"));
+    let with = operator.with.as_ref().map_or_default(|with| format!("  with {with}"));
     let scopes = match operator.scopes.as_slice() {
         [] => String::new(),
         scopes => format!("  scopes {}", scopes.join(",")),
@@ -151,7 +151,7 @@ fn audit_table(entries: &[AuditRecord]) -> String {
 
 fn audit_row(entry: &AuditRecord) -> [String; 3] {
     let by = if entry.by.is_empty() { "-" } else { &entry.by };
-    let rejection = entry.refused.as_ref().map(|reason| format!("  refused: {reason}")).unwrap_or_default();
+    let rejection = entry.refused.as_ref().map_or_default(|reason| format!("  refused: {reason}"));
     [print::date(entry.at_ms), by.to_owned(), format!("{}{rejection}", entry.what)]
 }
 

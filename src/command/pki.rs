@@ -25,7 +25,7 @@ use serde::Serialize;
 
 use super::print::{self, Format};
 use crate::command::error::CommandError;
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// How long the CA is valid.
 pub const CA_DAYS: u32 = 3652;
 /// How long a node's certificate is valid.
@@ -317,7 +317,7 @@ fn make_certificate(
     };
     let names: Vec<String> = nodes.iter().map(dns_name).chain(address.map(str::to_owned)).collect();
     let mut params = CertificateParams::new(names)?;
-    params.distinguished_name.push(DnType::CommonName, nodes.first().map(dns_name).unwrap_or_default());
+    params.distinguished_name.push(DnType::CommonName, nodes.first().map_or_default(dns_name));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     // Every node is both a client and a server.
     params.extended_key_usages =

@@ -20,7 +20,7 @@ const INTRODUCTION: &str = "\
 
 /// clap strips the final period from help texts.
 fn sentence(text: Option<&StyledStr>) -> String {
-    let text = text.map(StyledStr::to_string).unwrap_or_default();
+    let text = text.map_or_default(StyledStr::to_string);
     if text.is_empty() || text.ends_with('.') { text } else { text + "." }
 }
 

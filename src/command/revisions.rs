@@ -185,7 +185,7 @@ fn history_lines(list: &RevisionList) -> String {
     for (revision, line) in list.revisions.iter().zip(columns::align(&rows, 0..1)) {
         lines += &line;
         if let Some(trial) = list.trial.filter(|trial| trial.since == revision.revision) {
-            let deadline = trial.ends_ms.map(|ms| format!(" on {}", print::date(ms))).unwrap_or_default();
+            let deadline = trial.ends_ms.map_or_default(|ms| format!(" on {}", print::date(ms)));
             lines += &format!(
                 "   on trial: rolls back to {}{deadline} unless you run `quorumgate confirm`\n",
                 trial.back_to

@@ -133,7 +133,7 @@ pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, C
     }
     // Relative paths in the file are resolved against its directory, not the working directory.
     let folder = std::path::absolute(path)
-        .map(|path| path.parent().map(Path::to_owned).unwrap_or_default())
+        .map(|path| path.parent().map_or_default(Path::to_owned))
         .map_err(CommandError::io(format!("resolve the path {name}")))?;
     let checked = parse_node_file(&text, &folder)
         .map_err(|diagnostics| ConfigError::invalid(&name, &text, &diagnostics))?;

@@ -99,7 +99,7 @@ pub fn development(
         client,
         scopes,
         claims: &claims,
-        lifetime: Duration::from_secs(3600),
+        lifetime: Duration::from_hours(1),
     };
     mint(secret, &grant, now_ms())
         .map_err(|error| SigningError { secret: "the demo's secret".to_owned(), source: error })

@@ -124,7 +124,7 @@ pub(super) fn print_warnings(warnings: &[String]) {
 /// Such as `30 requests left in period 2026-01-01 (limit 100, granted 0, used 70)`.
 pub(super) fn remaining(row: &UsageRow) -> String {
     let period = if row.period_end.is_some() { format!(" in period {}", row.period) } else { String::new() };
-    let included = row.included.as_ref().map(|it| format!("included {it}, ")).unwrap_or_default();
+    let included = row.included.as_ref().map_or_default(|it| format!("included {it}, "));
     let overage = if row.overage == "0" { String::new() } else { format!(", overage {}", row.overage) };
     format!(
         "{} {} left{period} ({included}limit {}, granted {}, used {}{overage})",

@@ -37,9 +37,9 @@ use crate::clocks::TimeRange;
 /// The least time between two rounds, which bounds the rate of requests to the CA.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// Bounds how late a jump of the wall clock is noticed.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 /// Nothing is ordered while the voters' clocks differ by more.
-const CLOCK_UNCERTAINTY_MAX: Duration = Duration::from_secs(300);
+const CLOCK_UNCERTAINTY_MAX: Duration = Duration::from_mins(5);
 
 /// Orders and renews certificates whenever this node is the leader. Runs until it is dropped.
 pub fn run(replica: Replica, http: HttpClient) -> BoxFuture<'static, ()> {

@@ -39,7 +39,7 @@ use world::{BootNs, BoxFuture, World};
 
 use crate::secret_reader::SecretReader;
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 /// Bounds how often tokens with forged key IDs can make the cluster call a provider.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often new keys are proposed when concurrent configuration changes conflict with them.

@@ -79,8 +79,7 @@ async fn wait_for_nodes(context: &Context, committed: &Committed) -> Activation 
     let started = Instant::now();
     let mut attempts = 0;
     loop {
-        let members =
-            context.admin.call(STATUS.call()).await.map(|status| status.members).unwrap_or_default();
+        let members = context.admin.call(STATUS.call()).await.map_or_default(|status| status.members);
         let mut found =
             Activation::of(&members, committed.revision, &committed.translation.configuration.listeners);
         if found.pending.is_none() {

@@ -112,13 +112,15 @@ impl ApiServer {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_terminating_namespace_is_not_mistaken_for_a_missing_right() {
         let error = |json| KubeError::from(kube::Error::Api(serde_json::from_str(json).expect("a status")));
         let terminating = r#"{"code": 403, "details": {"causes": [{"reason": "NamespaceTerminating"}]}}"#;
-        assert!(matches!(error(terminating), KubeError::NamespaceTerminating));
-        assert!(matches!(error(r#"{"code": 403}"#), KubeError::Status { code: 403, .. }));
+        assert_matches!(error(terminating), KubeError::NamespaceTerminating);
+        assert_matches!(error(r#"{"code": 403}"#), KubeError::Status { code: 403, .. });
     }
 }

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DEBOUNCE: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
 /// How much later one pod may see a change of a ConfigMap than another.
-const MOUNT_LAG_MAX: Duration = Duration::from_secs(120);
+const MOUNT_LAG_MAX: Duration = Duration::from_mins(2);
 const REPORT_VALID_FOR_S: u16 = 90;
 
 #[derive(Debug, Default, PartialEq)]

@@ -216,6 +216,6 @@ mod tests {
         let mut expected = vec![("scaled-to-0".to_owned(), Some(Vec::new()))];
         assert_eq!(changes_at(start), expected);
         expected.insert(0, ("unused".to_owned(), None));
-        assert_eq!(changes_at(start + Duration::from_secs(60)), expected);
+        assert_eq!(changes_at(start + Duration::from_mins(1)), expected);
     }
 }

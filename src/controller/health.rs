@@ -1,7 +1,6 @@
 //! The probes and metrics of a replica, and the log of the tasks that fail.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +129,7 @@ pub async fn serve(listener: TcpListener, health: &Arc<Health>) {
             *response.status_mut() = status;
             let content_type = header::HeaderValue::from_static("text/plain; version=0.0.4");
             response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-            std::future::ready(Ok::<_, Infallible>(response))
+            std::future::ready(Ok::<_, !>(response))
         });
         let connection =
             http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);

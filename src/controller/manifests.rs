@@ -259,7 +259,7 @@ impl Report {
     fn render(&self) -> String {
         let mut text = String::new();
         for (key, level, message) in &self.findings {
-            let file = self.files.get(key).map(|file| format!("{file}: ")).unwrap_or_default();
+            let file = self.files.get(key).map_or_default(|file| format!("{file}: "));
             let level = match level {
                 Level::Error => "error",
                 Level::Warning => "warning",

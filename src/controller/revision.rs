@@ -74,8 +74,7 @@ pub async fn commit(
 async fn wait_for_commit(admin: &Admin, message: &str) -> u64 {
     loop {
         sleep(COMMIT_POLL_INTERVAL).await;
-        let revisions =
-            admin.call(LIST_REVISIONS.call()).await.map(|list| list.revisions).unwrap_or_default();
+        let revisions = admin.call(LIST_REVISIONS.call()).await.map_or_default(|list| list.revisions);
         if let Some(found) = revisions.iter().find(|it| it.message.as_deref() == Some(message)) {
             return found.revision;
         }

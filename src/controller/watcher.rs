@@ -31,7 +31,7 @@ const CRD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After this many responses with 403 in a row, an optional collection keeps its last objects. A starting API
 /// server sends fewer.
 const DENIALS_MAX: u32 = 8;
-const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
 /// A watch is renewed after this time, which reveals a connection that broke silently.
 const WATCH_TIMEOUT_S: u32 = 30;
 

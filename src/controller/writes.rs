@@ -31,7 +31,7 @@ const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// Kubernetes deletes an event after an hour, and an Ingress has no condition that shows its error. A repeat
 /// before then stores nothing.
-const REPEAT_ERROR_AFTER: Duration = Duration::from_secs(300);
+const REPEAT_ERROR_AFTER: Duration = Duration::from_mins(5);
 const EVENT_MESSAGE_BYTES_MAX: usize = 1_024;
 
 #[derive(Clone, Default)]
@@ -133,7 +133,7 @@ async fn run(
         tokio::select! {
             Some((is_done, id)) = in_flight.next() => queue.finish(&id, is_done, Instant::now()),
             _ = translations.changed() => {
-                queue.replace(translations.borrow().as_deref().map(plan).unwrap_or_default(), Instant::now());
+                queue.replace(translations.borrow().as_deref().map_or_default(plan), Instant::now());
             }
             _ = retries.tick() => {
                 if queue.has_failures() {
@@ -284,7 +284,7 @@ impl Services<'_> {
         write.path += &format!("?fieldManager={MANAGER}&force=true");
         write.content_type = "application/apply-patch+yaml";
         write.summary = Some(format!("applied Service {name}"));
-        write.namespace = gateway.map(|it| it.key.namespace.clone()).unwrap_or_default();
+        write.namespace = gateway.map_or_default(|it| it.key.namespace.clone());
         write.gateway = gateway.cloned();
         write
     }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use serde_json::json;
 
 use crate::functions::{LIBRARY_FUNCTIONS, declaration};
@@ -212,7 +214,7 @@ fn a_batch_does_not_pass_for_an_object_without_the_member() {
 fn only_one_complete_json_value_is_a_body() {
     for body in [&b"{} {}"[..], b"{\"a\":1", b"a=1", b"\xef\xbb\xbf{}", b"\"\xff\"", b"NaN", &[b'['; 10_000]]
     {
-        assert!(matches!(Json::parse(body), Err(JsonError::Malformed { .. })));
+        assert_matches!(Json::parse(body), Err(JsonError::Malformed { .. }));
     }
     assert_eq!(
         Json::parse(format!("[{}0]", "0,".repeat(1 << 20)).as_bytes()).unwrap_err(),

@@ -74,7 +74,7 @@ fn price_file(root: &Item<'_>, mut providers: Vec<&str>) -> Result<Imported> {
     let file = PriceFile::read(Some(root.clone()))?;
     let mut models = BTreeMap::new();
     for (full_name, provider, entry) in entries {
-        let own_name = full_name.strip_prefix(&format!("{provider}/")).unwrap_or(full_name);
+        let own_name = full_name.trim_prefix(&format!("{provider}/"));
         let name = if models.contains_key(own_name) { full_name } else { own_name };
         match convert_model(&file, &entry, provider, name, own_name, &mut warnings) {
             Ok(model) => _ = models.insert(name, model),

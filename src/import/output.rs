@@ -44,7 +44,7 @@ const ORDER: [&str; 27] = [
 pub(crate) fn finish(root: &Item<'_>, document: &Value, mut warnings: Vec<Note>) -> Result<Imported> {
     let text = yaml(document);
     if let Err(errors) = config::gateway::parse(&text) {
-        let reason = errors.first().map(Diagnostic::summary).unwrap_or_default();
+        let reason = errors.first().map_or_default(Diagnostic::summary);
         return Err(root.note(format!("The converted configuration would be invalid: {reason}")));
     }
     warnings.sort();

@@ -272,8 +272,7 @@ impl<'a> Item<'a> {
 
     pub fn reject_others(&self, known: &str) -> Result<()> {
         let Some((key, item)) = self.others(known)?.into_iter().next() else { return Ok(()) };
-        let help =
-            nearest(key, known.split_whitespace()).map(|help| format!(" ({help})")).unwrap_or_default();
+        let help = nearest(key, known.split_whitespace()).map_or_default(|help| format!(" ({help})"));
         Err(item.note(format!("This key is unknown{help}.")))
     }
 

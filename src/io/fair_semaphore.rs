@@ -408,6 +408,8 @@ impl<O> fmt::Debug for Permit<O> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
     use world::testing::visitor;
@@ -441,8 +443,8 @@ mod tests {
         held.pop();
         // then the other owner gets it, and the first owner gets the next
         assert!((&mut greedy).now_or_never().is_none());
-        assert!(matches!(quiet.now_or_never(), Some(Ok(_))));
-        assert!(matches!(greedy.now_or_never(), Some(Ok(_))));
+        assert_matches!(quiet.now_or_never(), Some(Ok(_)));
+        assert_matches!(greedy.now_or_never(), Some(Ok(_)));
     }
 
     #[test]
@@ -454,7 +456,7 @@ mod tests {
         let late = enqueue(&semaphore, "late");
         held.pop();
         assert!((&mut early).now_or_never().is_none());
-        assert!(matches!(late.now_or_never(), Some(Ok(_))));
+        assert_matches!(late.now_or_never(), Some(Ok(_)));
     }
 
     #[test]
@@ -463,14 +465,14 @@ mod tests {
         let held = hold(&semaphore, "greedy", 1);
         let oldest = enqueue(&semaphore, "greedy");
         let newest = enqueue(&semaphore, "greedy");
-        assert!(matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull))));
+        assert_matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull)));
         let quiet = enqueue(&semaphore, "quiet");
-        assert!(matches!(newest.now_or_never(), Some(Err(QueueFull))));
+        assert_matches!(newest.now_or_never(), Some(Err(QueueFull)));
         // Neither owner has more waiters than the other now, so neither can displace the other.
-        assert!(matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull))));
+        assert_matches!(semaphore.acquire(&"greedy").now_or_never(), Some(Err(QueueFull)));
         drop(held);
-        assert!(matches!(oldest.now_or_never(), Some(Ok(_))));
-        assert!(matches!(quiet.now_or_never(), Some(Ok(_))));
+        assert_matches!(oldest.now_or_never(), Some(Ok(_)));
+        assert_matches!(quiet.now_or_never(), Some(Ok(_)));
     }
 
     #[test]
@@ -531,7 +533,7 @@ mod tests {
             // when a bystander arrives, then it gets a place in the queue, and the next permit
             let bystander = enqueue_owner(&semaphore, bystander);
             drop(released);
-            assert!(matches!(bystander.now_or_never(), Some(Ok(_))));
+            assert_matches!(bystander.now_or_never(), Some(Ok(_)));
 
             drop((kept, waiters));
             let state = semaphore.0.lock();

@@ -10,7 +10,7 @@ pub struct EscapingWriter<W>(pub W);
 impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let event = String::from_utf8_lossy(bytes);
-        let line = printable::line(event.strip_suffix('\n').unwrap_or(&event));
+        let line = printable::line(event.trim_suffix('\n'));
         self.0.write_all(format!("{line}\n").as_bytes())?;
         Ok(bytes.len())
     }

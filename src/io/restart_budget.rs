@@ -24,7 +24,7 @@ impl RestartBudget {
     /// The number of restarts allowed within [`RestartBudget::WINDOW`].
     pub const MAX: usize = 5;
     /// A restart counts for this long.
-    pub const WINDOW: Duration = Duration::from_secs(60);
+    pub const WINDOW: Duration = Duration::from_mins(1);
 
     /// Records a restart at `now`, if the budget allows it.
     pub fn try_restart(&mut self, now: BootNs) -> RestartDecision {

@@ -250,7 +250,7 @@ impl Builder<'_> {
         }
 
         let protocol = port.app_protocol.as_deref().unwrap_or("http").to_ascii_lowercase();
-        let is_http2 = match protocol.strip_prefix("kubernetes.io/").unwrap_or(&protocol) {
+        let is_http2 = match protocol.trim_prefix("kubernetes.io/") {
             _ if is_tcp => false,
             "https" | "wss" | "grpcs" | "tls" | "h2" if !settings.contains_key("tls") => {
                 return Err(BackendError::Tls(service));

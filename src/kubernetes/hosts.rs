@@ -30,7 +30,7 @@ impl TryFrom<String> for Hostname {
 
 /// Whether `pattern` is [`ANY`], or a host in the form that the configuration stores.
 pub(crate) fn is_valid(pattern: &str) -> bool {
-    let name = pattern.strip_prefix("*.").unwrap_or(pattern);
+    let name = pattern.trim_prefix("*.");
     let is_normal = config::host::normalize(name).is_some_and(|normal| normal == name);
     pattern == ANY || (is_normal && pattern.len() <= 253 && !name.starts_with('['))
 }

@@ -81,7 +81,7 @@ impl Object {
             Kind::RoutePolicy => name == SUPPRESSION_ANNOTATION,
             _ => Kind::ROUTES.contains(&kind) && resembles_annotation(name),
         });
-        let status = object.get_mut("status").map(Value::take).unwrap_or_default();
+        let status = object.get_mut("status").map_or_default(Value::take);
         Self { key, metadata, status, spec }
     }
 

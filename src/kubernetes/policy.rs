@@ -148,8 +148,8 @@ impl Policy {
             charges: validator.default_charges().to_vec(),
             ip_restriction: None,
             forward_auth: None,
-            require: defaults.map(|defaults| defaults.require.clone()).unwrap_or_default(),
-            values: defaults.map(|defaults| defaults.values.clone()).unwrap_or_default(),
+            require: defaults.map_or_default(|defaults| defaults.require.clone()),
+            values: defaults.map_or_default(|defaults| defaults.values.clone()),
             programs: Programs::compile(defaults.into_iter().flat_map(|defaults| defaults.expressions())),
         }
     }
@@ -414,7 +414,7 @@ impl Builder<'_> {
         let base = self.base;
         let charges = match spec.get_mut("quotas") {
             Some(Value::Array(charges)) => charges.as_mut_slice(),
-            other => other.map(std::slice::from_mut).unwrap_or_default(),
+            other => other.map_or_default(std::slice::from_mut),
         };
         for charge in charges {
             let name = if charge.get("quota").is_some() { &mut charge["quota"] } else { charge };

@@ -88,7 +88,7 @@ impl Builder<'_> {
     /// The addresses of a Gateway's Service, even if it has no open listener.
     pub(crate) fn addresses_of(&self, gateway: &ObjectKey) -> Vec<Address> {
         let existing = self.existing_services.get(name(self.settings, Some(gateway)).as_str());
-        existing.map(|(service, spec)| addresses(service, spec)).unwrap_or_default()
+        existing.map_or_default(|(service, spec)| addresses(service, spec))
     }
 
     /// Adds the Service for the open listeners of a Gateway, or with `None` for those of Ingresses.

@@ -227,7 +227,7 @@ impl RouteValidator {
         }
 
         // The route is validated and compiled in a configuration that has only what it refers to.
-        let mut document = policy.map(|policy| policy.context.clone()).unwrap_or_default();
+        let mut document = policy.map_or_default(|policy| policy.context.clone());
         document.listeners = parsed.listeners;
         document.routes = vec![route.clone()];
         document.upstreams.extend(parsed.upstreams.iter().cloned());

@@ -11,7 +11,7 @@ use super::endpoint::key_header;
 
 /// A model can think for minutes before its first byte, and between two. The official SDKs wait this long,
 /// too.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The route with these defaults filled in. The stored configuration keeps what the operator wrote.
 pub fn with_defaults(route: &Route) -> Cow<'_, Route> {

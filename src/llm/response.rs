@@ -206,7 +206,7 @@ impl ResponseMeter for ResponseScanner {
 
     fn on_end(&mut self) -> Bytes {
         self.body = BodyState::Complete;
-        self.filter.take().map(|filter| filter.held.into()).unwrap_or_default()
+        self.filter.take().map_or_default(|filter| filter.held.into())
     }
 
     fn on_break(&mut self) {

@@ -111,7 +111,7 @@ impl Input {
                 continue;
             }
             let content = content.map_err(|error| io_error(&file, error))?;
-            let relative = file.strip_prefix(path).unwrap_or(&file).display();
+            let relative = file.trim_prefix(path).display();
             text += &format!("--- # {relative}\n{}\n", content.trim_end());
             if text.len() > bounded_read::BYTES_MAX {
                 return Err(io_error(path, bounded_read::too_large()));

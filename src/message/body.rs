@@ -519,7 +519,7 @@ impl Body for ClientBody {
             Source::Resumed(read, rest) => {
                 let read_bytes: u64 = read.iter().map(|data| data.len() as u64).sum();
                 let bytes = rest.size_hint().exact().map(|left| read_bytes + left);
-                bytes.map(SizeHint::with_exact).unwrap_or_default()
+                bytes.map_or_default(SizeHint::with_exact)
             }
             Source::Memory(None) => SizeHint::with_exact(0),
         }

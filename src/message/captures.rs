@@ -38,7 +38,7 @@ impl<'a> Captures<'a> {
             return Self(regex.pattern().captures(path));
         }
         let mut captured = Vec::new();
-        let mut rest = path.strip_prefix('/').unwrap_or(path);
+        let mut rest = path.trim_prefix('/');
         for segment in matched.segments() {
             let (this, behind) = rest.split_once('/').unwrap_or((rest, ""));
             match segment {

@@ -258,6 +258,8 @@ fn remove_websocket_token(headers: &mut HeaderMap, name: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn request(target: &str, fields: &[(&str, &str)]) -> Parts {
@@ -333,7 +335,7 @@ mod tests {
             assert_eq!(found("/?key=d", &fields).as_deref(), Ok("d"), "{cookie}");
             assert_eq!(position(&places(), &parts.headers, parts.uri.query()), Some(3), "{cookie}");
             for target in ["/", "/?key=d&key=e"] {
-                assert!(matches!(found(target, &fields), Err(AuthError::Malformed { .. })), "{target}");
+                assert_matches!(found(target, &fields), Err(AuthError::Malformed { .. }), "{target}");
             }
         }
     }
@@ -361,7 +363,7 @@ mod tests {
             &[("cookie", "sid=a; sid=b")],
             &[("cookie", "sid=; sid=b")],
         ] {
-            assert!(matches!(found("/?key=d", fields), Err(AuthError::Malformed { .. })), "{fields:?}");
+            assert_matches!(found("/?key=d", fields), Err(AuthError::Malformed { .. }));
         }
         assert!(found("/", &[("sec-websocket-protocol", "bearer, a, bearer, b")]).is_err());
         assert!(found("/?key=%ff", &[]).is_err());

@@ -47,7 +47,7 @@ fn is_same_origin(page: &str, own: &str) -> bool {
         "http" if own_scheme == "http" => ":80",
         _ => return false,
     };
-    page_host.eq_ignore_ascii_case(own_host.strip_suffix(default_port).unwrap_or(own_host))
+    page_host.eq_ignore_ascii_case(own_host.trim_suffix(default_port))
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ impl CheckCall<'_> {
             method: self.method.to_owned(),
             headers: self.joined_headers(),
             path: text(self.target),
-            host: received.requested_host().map(|host| text(host.as_bytes())).unwrap_or_default(),
+            host: received.requested_host().map_or_default(|host| text(host.as_bytes())),
             scheme: received.scheme().as_str().to_owned(),
             size: self.body.len() as i64,
             protocol: protocol.to_owned(),

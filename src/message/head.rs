@@ -266,8 +266,8 @@ pub fn remove_sessions(headers: &mut HeaderMap) {
 
 fn is_session(name: &[u8]) -> bool {
     // A browser stores `=NAME=VALUE` as a cookie without a name, and sends it back as `NAME=VALUE`.
-    let name = name.strip_prefix(b"=").unwrap_or(name).trim_ascii_start();
-    let name = name.strip_prefix(login::HOST_PREFIX.as_bytes()).unwrap_or(name);
+    let name = name.trim_prefix(b"=").trim_ascii_start();
+    let name = name.trim_prefix(login::HOST_PREFIX.as_bytes());
     name.starts_with(login::COOKIE_PREFIX.as_bytes())
 }
 

@@ -43,8 +43,7 @@ pub(super) fn add_secure(headers: &mut HeaderMap) {
     for cookie in cookies.iter_mut() {
         let text = cookie.as_bytes();
         if !text.split(|byte| *byte == b';').skip(1).any(is_secure)
-            && let Ok(secured) =
-                HeaderValue::try_from([text.strip_suffix(b";").unwrap_or(text), b"; Secure"].concat())
+            && let Ok(secured) = HeaderValue::try_from([text.trim_suffix(b";"), b"; Secure"].concat())
         {
             *cookie = secured;
         }

@@ -18,7 +18,7 @@ use super::services::Services;
 use super::supervisor::Child;
 
 /// The pause between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+const REPORT_INTERVAL: Duration = Duration::from_mins(10);
 /// The pause before the first report, if the previous process has left uses.
 const RESTORED_DELAY: Duration = Duration::from_secs(10);
 /// The pause between two log entries of a periodic report. A node reports up to 4,000 keys per second.

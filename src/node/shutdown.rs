@@ -17,7 +17,7 @@ use super::{Node, handover, key_usage, replica_failure, stop_signals};
 /// Timeout of each step after the drain: returning leases, transferring leadership, and flushing traces.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a leaving node that has drained waits for its removal.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+const REMOVAL_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the admin API of a removed node stays open, so that a client that follows the removal sees it
 /// complete.
 const ADMIN_LINGER: Duration = Duration::from_secs(1);

@@ -280,7 +280,7 @@ impl Bundler<'_> {
         let text = (self.read)(&path)?;
         self.read_bytes += text.len();
         let parsed = parse(&text);
-        self.identifiers.push(parsed.as_ref().map(|value| Identifiers::of(value, &text)).unwrap_or_default());
+        self.identifiers.push(parsed.as_ref().map_or_default(|value| Identifiers::of(value, &text)));
         self.indexes.insert(path.clone(), self.values.len());
         self.bundle.files.push(File { path, text, syntax_error: parsed.as_ref().err().cloned() });
         self.values.push(parsed.ok());
@@ -314,7 +314,7 @@ impl Bundler<'_> {
                         own.remove("$ref");
                         let mut siblings = Value::Object(std::mem::take(own));
                         self.walk(&mut siblings, slot, file, pointer, depth + 1);
-                        copy.extend(siblings.as_object_mut().map(std::mem::take).unwrap_or_default());
+                        copy.extend(siblings.as_object_mut().map_or_default(std::mem::take));
                         *own = copy;
                     }
                     return;

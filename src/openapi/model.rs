@@ -207,7 +207,7 @@ impl<'d> Api<'d> {
         }
 
         let body = at.get("requestBody").and_then(|body| self.resolve(body, findings));
-        let body = body.map(|body| Body::read(&body, findings)).unwrap_or_default();
+        let body = body.map_or_default(|body| Body::read(&body, findings));
         let security = findings.items(at.get("security").or_else(|| root.get("security")));
         let mut security: Vec<_> =
             security.into_iter().map(|listed| self.requirement(listed, findings)).collect();
@@ -367,6 +367,6 @@ fn flag(at: Option<Located<'_>>, findings: &mut Findings) -> Option<bool> {
 }
 
 fn unknown_key<'k>(key: &str, known: impl Iterator<Item = &'k str>) -> String {
-    let help = nearest(key, known).map(|help| format!("; {help}")).unwrap_or_default();
+    let help = nearest(key, known).map_or_default(|help| format!("; {help}"));
     format!("found the unknown key {}{help}", quote(key))
 }

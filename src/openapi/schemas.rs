@@ -178,7 +178,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
         let rest = pointer.strip_prefix("/$defs/").unwrap_or_default();
         let (number, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let definition = number.parse().ok().and_then(|number: usize| self.definitions.get(number));
-        definition.map(|definition| format!("{}{rest}", definition.source.pointer)).unwrap_or_default()
+        definition.map_or_default(|definition| format!("{}{rest}", definition.source.pointer))
     }
 
     /// A schema that refers to the definition of `source`, which is added if necessary.

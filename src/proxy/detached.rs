@@ -13,7 +13,7 @@ use gateway_io::fair_semaphore::FairSemaphore;
 /// Detached requests per worker thread.
 const DETACHED_MAX: usize = 1024;
 /// The upstream's timeouts do not bound a stream that keeps sending.
-const DETACHED_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const DETACHED_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The detached requests of one worker thread. One tenant gets at most half of them.
 #[derive(Debug)]

@@ -79,7 +79,7 @@ mod tests {
         let counts = Counts::default();
 
         counts.waited(Duration::from_micros(700));
-        counts.waited(Duration::from_secs(600));
+        counts.waited(Duration::from_mins(10));
 
         let waits = counts.read().waits.0;
         assert_eq!((waits.count, waits.sum, waits.buckets[0]), (2, 600_000_700, 1));

@@ -280,7 +280,7 @@ fn pre_routing_auth(document: &GatewayConfiguration, verifiers: &Arc<Verifiers>)
     };
 
     PreRoutingAuth {
-        places: accesses.first().map(|access| access.credential_locations()).unwrap_or_default().into(),
+        places: accesses.first().map_or_default(|access| access.credential_locations()).into(),
         may_introspect: accesses.iter().any(uses_introspection),
         verifiers: Arc::clone(verifiers),
     }

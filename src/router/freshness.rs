@@ -163,7 +163,7 @@ mod tests {
     fn a_lease_expires_exactly_at_its_deadline() {
         assert_eq!(at(Some(105), 104), Age::Fresh);
         assert_eq!(at(Some(105), 105), Age::Stale(Duration::ZERO));
-        assert_eq!(at(Some(105), 165), Age::Stale(Duration::from_secs(60)));
+        assert_eq!(at(Some(105), 165), Age::Stale(Duration::from_mins(1)));
     }
 
     #[test]

@@ -602,7 +602,7 @@ impl Shared {
     ) -> Result<Published, CompileError> {
         let mut contracts = ContractSet::default();
         if !document.contracts.is_empty() {
-            let known = last.as_ref().map(|last| last.contracts.clone()).unwrap_or_default();
+            let known = last.as_ref().map_or_default(|last| last.contracts.clone());
             let document = Arc::clone(&document);
             let store = Arc::clone(&view.contracts);
             contracts = self.run_blocking(move || known.load(&document, &[], &store)).await?;

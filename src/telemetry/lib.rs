@@ -192,7 +192,7 @@ impl Telemetry {
     /// Takes a snapshot of the SLO counters every minute. Never returns.
     pub async fn snapshot_slos_periodically(&self, world: &World) {
         loop {
-            world.clock.sleep(Duration::from_secs(60)).await;
+            world.clock.sleep(Duration::from_mins(1)).await;
             let counted = self.slo_counters();
             self.minutes.lock().snapshot(&counted);
         }

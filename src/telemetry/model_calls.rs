@@ -25,7 +25,7 @@ const BOUNDS: usize = 14;
 
 /// The maximum number of label sets per thread. Further ones lose their route and model.
 const SERIES_MAX: usize = 200;
-const UNPRICED_TOOL_WINDOW: Duration = Duration::from_secs(3_600);
+const UNPRICED_TOOL_WINDOW: Duration = Duration::from_hours(1);
 
 /// The usage that the response to a metered request has reported. `None`: it was not admitted, or its route
 /// has no meter.

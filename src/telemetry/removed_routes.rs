@@ -13,7 +13,7 @@ use world::World;
 use super::Telemetry;
 
 /// A removed route keeps its counters for one or two intervals, so that their last values are scraped.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 impl Telemetry {
     /// Never returns.

@@ -32,7 +32,7 @@ const GATEWAY: &str =
     "{upstreams: {}, routes: [], quotas: {monthly: {key: tenant, limit: 10000, period: month}}}";
 /// The smallest log that causes a snapshot.
 const LOG_BYTES_MIN: u64 = 20_000_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

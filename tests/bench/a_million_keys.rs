@@ -10,6 +10,7 @@
 //! CPU time.
 #![allow(clippy::disallowed_methods)] // The benchmark reads the kernel's clocks directly.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::Path;
@@ -154,7 +155,7 @@ impl Ledger {
         let change = ConfigChange { json, expected: None, request_id: u128::from(self.index), note: None };
         let command = Command::Stamped(Stamped { document: Some(change), ..stamped(self.tau) });
         let (outcome, took) = timed(|| self.apply(&command));
-        assert!(matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.document, Some(Ok(_)))));
+        assert_matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.document, Some(Ok(_))));
         took
     }
 
@@ -351,7 +352,7 @@ fn tenants() {
         let command = Command::Stamped(Stamped { tenants, ..stamped(ledger.tau) });
         let bytes = codec::encode(&CommandV1::from(&command)).len();
         let (outcome, took) = timed(|| ledger.apply(&command));
-        assert!(matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.tenants, Some(Ok(_)))));
+        assert_matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.tenants, Some(Ok(_))));
         (took, bytes)
     };
 

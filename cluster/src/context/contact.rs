@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_new_process_waits_for_a_leader_and_then_continues_the_age_of_its_view() {
         let contact = Contact::default();
-        contact.start(at(10), Some(Duration::from_secs(600)));
+        contact.start(at(10), Some(Duration::from_mins(10)));
         contact.record(Renewal::NoLeader);
 
         assert_eq!(contact.outage(None, at(12)), None);

@@ -198,6 +198,8 @@ fn evaluate(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const EMPTY: PeerState = PeerState::Empty { protocol_max: 4 };
@@ -232,7 +234,7 @@ mod tests {
     fn a_peer_in_an_unknown_state_needs_force() {
         let states = peers(EMPTY, silent());
         let refused = evaluate(&states, BootstrapOptions::default());
-        assert!(matches!(refused, Err(BootstrapError::PeerUnknown { .. })), "{refused:?}");
+        assert_matches!(refused, Err(BootstrapError::PeerUnknown { .. }));
         assert_eq!(evaluate(&states, FORCE), Ok(vec![name("n3")]));
     }
 

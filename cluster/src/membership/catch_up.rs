@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A learner that acknowledges no entry and no snapshot chunk for this long has failed to catch up.
-pub(super) const STALLED_MAX: Duration = Duration::from_secs(60);
+pub(super) const STALLED_MAX: Duration = Duration::from_mins(1);
 
 /// A learner that lags by at most this time is caught up. A limit in entries would never be met under high
 /// load.

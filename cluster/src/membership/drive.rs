@@ -33,7 +33,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leaving member that is unreachable for this long is removed anyway. Its leases expire.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
 /// A leaving member that has not drained after this long is removed anyway.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(2);
 /// Attempts to notify a removed node.
 const NOTIFY_ATTEMPTS: usize = 5;
 

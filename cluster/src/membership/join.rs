@@ -166,7 +166,7 @@ async fn send_round(context: &Arc<Context>, targets: Vec<Target>, logged: &mut V
         };
         has_response = true;
 
-        let members = context.raft_node().map(|raft_node| raft_node.members()).unwrap_or_default();
+        let members = context.raft_node().map_or_default(|raft_node| raft_node.members());
         let is_known_member = members.iter().any(|(_, name)| target.name.as_str() == name);
         is_removal_contradicted |= is_known_member && response != JoinResponseV1::Removed;
         // After an inconclusive response, try the next target: all known members may have left.

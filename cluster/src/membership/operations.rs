@@ -130,7 +130,7 @@ type Refused = (RefusalV1, String);
 fn busy(raft_node: &RaftNode) -> MembersResponseV1 {
     let running = match build_report(raft_node).operation {
         Some(operation) => {
-            let by = operation.by.map(|by| format!(" by {by}")).unwrap_or_default();
+            let by = operation.by.map_or_default(|by| format!(" by {by}"));
             format!("a {} of {}{by} is in progress ({})", operation.kind, operation.node, operation.step)
         }
         None => "another operation is in progress".to_owned(),

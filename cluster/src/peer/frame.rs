@@ -269,6 +269,8 @@ fn word(bytes: &[u8], at: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -319,7 +321,7 @@ mod tests {
         assert_eq!(spoil(1, 9), FrameError::Version { found: 9 });
         assert_eq!(spoil(2, 77), FrameError::Kind { found: 77 });
         assert_eq!(spoil(7, 0xff), FrameError::Oversize { found: 0xff00_000b, max: BODY_BYTES_MAX });
-        assert!(matches!(spoil(20, 0), FrameError::Checksum { .. }));
+        assert_matches!(spoil(20, 0), FrameError::Checksum { .. });
         assert_eq!(decode_in_pieces(&good[..15], &[]), Err(FrameError::Truncated { missing: 8 }));
         assert_eq!(decode_in_pieces(&good[..3], &[]), Err(FrameError::Truncated { missing: 9 }));
     }

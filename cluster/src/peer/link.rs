@@ -30,7 +30,7 @@ use super::{CallError, IN_FLIGHT_BYTES_MAX, IdentitySource, Lane, PAYLOAD_BYTES_
 use crate::tls::Tls;
 
 /// A link that is idle for this long is dropped when another one is created.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const UNUSED_MAX: Duration = Duration::from_mins(1);
 /// How long an RPC waits for a relayed connection to open. Short, because the relay may be unreachable too,
 /// while the target has recovered.
 const RELAY_OPEN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -198,7 +198,7 @@ impl Peers {
         let state = Arc::<LinkState>::default();
         // All lanes to a node over the same path share their `last_seen`.
         let other_lane = links.iter().find(|(other, _)| (&other.to, &other.via) == (&key.to, &key.via));
-        let last_seen = other_lane.map(|(_, link)| link.last_seen.clone()).unwrap_or_default();
+        let last_seen = other_lane.map_or_default(|(_, link)| link.last_seen.clone());
         let link =
             Link { used: now, calls, permits, bytes, state: state.clone(), last_seen: last_seen.clone() };
 

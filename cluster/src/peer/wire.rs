@@ -235,6 +235,8 @@ async fn write_some(write: &mut WriteHalf<Box<dyn Stream>>, outbox: &mut BytesMu
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::peer::tests::fixture::{Authority, name};
 
@@ -258,12 +260,12 @@ mod tests {
     #[tokio::test]
     async fn a_close_without_close_notify_is_an_error_only_inside_a_frame() {
         let between_frames = end_after(b"").await;
-        assert!(matches!(between_frames, WireError::Closed), "{between_frames}");
+        assert_matches!(between_frames, WireError::Closed, "{between_frames}");
 
         let mut ping = BytesMut::new();
         Frame::Ping.encode(&mut ping).expect("a ping is small");
         let inside_frame = end_after(&ping[..ping.len() - 1]).await;
-        assert!(matches!(inside_frame, WireError::Frame(FrameError::Truncated { .. })), "{inside_frame}");
+        assert_matches!(inside_frame, WireError::Frame(FrameError::Truncated { .. }), "{inside_frame}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -285,8 +287,8 @@ mod tests {
 
         // then the sender has received one pong
         let mut sender = Wire::new(Box::new(far));
-        assert!(matches!(sender.next().await, Ok(Frame::Pong)));
-        assert!(matches!(sender.next().await, Err(WireError::Closed)));
+        assert_matches!(sender.next().await, Ok(Frame::Pong));
+        assert_matches!(sender.next().await, Err(WireError::Closed));
     }
 
     #[tokio::test]
@@ -300,7 +302,7 @@ mod tests {
         let other = tokio::spawn(async {});
         // when half of them are received
         for _ in 0..500 {
-            assert!(matches!(wire.next().await, Ok(Frame::Ping)));
+            assert_matches!(wire.next().await, Ok(Frame::Ping));
         }
         // then the other task has run
         assert!(other.is_finished());

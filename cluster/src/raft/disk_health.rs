@@ -170,7 +170,7 @@ mod tests {
     async fn raft_stays_suspended_until_an_attempt_succeeds() {
         let health = DiskHealth::default();
         health.set_tolerates_faults(true);
-        let repaired_at = Instant::now() + Duration::from_secs(60);
+        let repaired_at = Instant::now() + Duration::from_mins(1);
         let attempt = || {
             assert!(health.is_suspended());
             ready(if Instant::now() < repaired_at { Err(io::Error::other("broken")) } else { Ok(()) })

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The log is no longer kept for a member that acknowledges no chunk and no entry for this long.
-const STALLED_MAX: Duration = Duration::from_secs(60);
+const STALLED_MAX: Duration = Duration::from_mins(1);
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]

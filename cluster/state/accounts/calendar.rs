@@ -32,7 +32,7 @@ pub struct CalendarJump {
 impl CalendarJump {
     /// Nothing expires for this long after a jump, in cluster time, so that an operator can set the calendar
     /// back.
-    pub const PROTECTION: Duration = Duration::from_secs(24 * 60 * 60);
+    pub const PROTECTION: Duration = Duration::from_hours(24);
 }
 
 impl Accounts {

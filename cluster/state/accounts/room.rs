@@ -84,7 +84,7 @@ impl Room {
 
     /// Whether `key` may open another account.
     pub fn admits(&self, key: Key, standing: Standing) -> bool {
-        let held = share_owner(key).map(|owner| self.held(owner)).unwrap_or_default();
+        let held = share_owner(key).map_or_default(|owner| self.held(owner));
         match standing {
             Standing::Known => true,
             Standing::OfKnownTenant if held.of_known_tenant < KNOWN_TENANT_ALLOWANCE => true,

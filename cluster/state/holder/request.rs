@@ -43,7 +43,7 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     pub(super) fn label_of(&self, charge: &Charge) -> Label {
-        self.charges.iter().position(|own| own.key == charge.key).map(self.label).unwrap_or_default()
+        self.charges.iter().position(|own| own.key == charge.key).map_or_default(self.label)
     }
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::amount::Amount;
 use config::ids::{KeyName, QuotaName};
 use config::quota::Limit;
@@ -23,7 +25,7 @@ fn update(quota: &str, limit: Option<LimitValue>) -> KeyringChange {
 }
 
 fn change(ledger: &mut Ledger, change: KeyringChange) {
-    assert!(matches!(ledger.apply(&Command::Keyring(change)), Outcome::Keyring(Ok(_))));
+    assert_matches!(ledger.apply(&Command::Keyring(change)), Outcome::Keyring(Ok(_)));
 }
 
 /// The API key `ci` of the tenant `acme` has a limit of 50 in both quotas.

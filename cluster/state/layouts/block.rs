@@ -148,7 +148,7 @@ impl RowV1 {
             return account;
         }
 
-        let extras = self.extras.map(|extras| *extras).unwrap_or_default();
+        let extras = self.extras.map_or_default(|extras| *extras);
         if let Some(label) = extras.label {
             account.label = label;
         }

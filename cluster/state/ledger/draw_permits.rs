@@ -18,7 +18,7 @@ pub(super) const PERMITS_MAX: usize = 64;
 /// issued while more than this many expiries are recent, which still allows a power cut of five nodes.
 const RECENT_EXPIRIES_MAX: u64 = 5;
 /// One recent expiry is forgotten in this time.
-const EXPIRY_FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
+const EXPIRY_FORGOTTEN_AFTER: Duration = Duration::from_mins(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Permit {

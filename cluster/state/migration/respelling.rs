@@ -135,6 +135,8 @@ fn offset_of_name(source: &str, span: &Range<u32>, name: &str) -> Option<usize> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use config::gateway::{self, quotas_with_written_deduct};
     use config::yaml::overlay;
 
@@ -206,7 +208,7 @@ routes:
         let [current, old] = spellings(template);
 
         assert_eq!(respell(&old), current);
-        assert!(matches!(respell(&current), Cow::Borrowed(_)));
+        assert_matches!(respell(&current), Cow::Borrowed(_));
         if let Err(errors) = gateway::parse(&current) {
             panic!("{errors:#?}");
         }
@@ -313,7 +315,7 @@ routes:
     #[test]
     fn text_that_is_not_valid_yaml_is_unchanged() {
         for text in ["", "routes: [{permission: ", "permission"] {
-            assert!(matches!(respell(text), Cow::Borrowed(_)), "{text}");
+            assert_matches!(respell(text), Cow::Borrowed(_), "{text}");
         }
     }
 

@@ -43,7 +43,7 @@ impl Settings {
 
         text += "plans:\n";
         for (plan, burst) in self.plans.into_iter().enumerate() {
-            let limits = burst.map(|n| format!("q: {n}/min, k: {n}/min")).unwrap_or_default();
+            let limits = burst.map_or_default(|n| format!("q: {n}/min, k: {n}/min"));
             text += &format!("  p{plan}: {{limits: {{{limits}}}}}\n");
         }
         if let Some(plan) = self.entry {

@@ -136,6 +136,8 @@ impl Record for ContractStore {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::codec::encode;
     use crate::command::{Command, ConfigChangeError};
@@ -170,7 +172,7 @@ mod tests {
         let mut cluster = Cluster::bootstrapped();
         upload(&mut cluster, chunk(1, 1, 2, 10));
         upload(&mut cluster, chunk(1, 1, 2, 10));
-        assert!(matches!(apply(&mut cluster, 1), Err(ConfigChangeError::ContractMissing(_))));
+        assert_matches!(apply(&mut cluster, 1), Err(ConfigChangeError::ContractMissing(_)));
         cluster.state = through_snapshot(&cluster.state);
         upload(&mut cluster, chunk(1, 0, 2, 10));
         assert_eq!(apply(&mut cluster, 1), Ok(Revision(1)));

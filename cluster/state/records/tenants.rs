@@ -442,6 +442,8 @@ impl Record for Tenants {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use config::gateway::GatewayConfiguration;
     use config::ids::ModelName;
 
@@ -579,6 +581,6 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
     fn an_update_is_rejected_if_its_plan_was_removed_meanwhile() {
         let change = TenantsChange::Merge(vec![update(plain())]);
         let resolved = Tenants::default().resolve(&change, &GatewayConfiguration::default());
-        assert!(matches!(resolved, Err(TenantsError::UnknownPlan(_))), "{resolved:?}");
+        assert_matches!(resolved, Err(TenantsError::UnknownPlan(_)));
     }
 }

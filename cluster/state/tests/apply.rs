@@ -1,5 +1,6 @@
 //! Tests of individual rules of the ledger and the configuration history (docs/internals/ledger.md).
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use config::ids::{PlanName, TenantId};
@@ -265,15 +266,12 @@ fn a_tenant_change_is_atomic() {
     let TenantsChange::Set(mut records) = set("a", limit(1, 1)) else { panic!("it sets") };
     records.push(TenantRecord { id: TenantId::parse("b").expect("a tenant"), ..records[0].clone() });
     records[1].limits[0].1.burst = 0;
-    assert!(matches!(
-        cluster.tenants(0, TenantsChange::Set(records.clone())),
-        Err(TenantsError::BadLimit(_))
-    ));
+    assert_matches!(cluster.tenants(0, TenantsChange::Set(records.clone())), Err(TenantsError::BadLimit(_)));
     let many = vec![records[0].clone(); 1_001];
-    assert!(matches!(
+    assert_matches!(
         cluster.tenants(0, TenantsChange::Set(many)),
         Err(TenantsError::TooManyAtOnce { found: 1_001 })
-    ));
+    );
     assert_eq!((cluster.state.tenants().count(), cluster.state.limit(key_of("a"))), (0, Some(limit(10, 10))));
 }
 
@@ -377,7 +375,7 @@ fn a_configuration_change_is_applied_once_and_only_on_the_expected_revision() {
     assert_eq!(change(Some(Revision(1)), &json, 77), Ok(Revision(2)));
     let stale = ConfigChangeError::Stale { found: Revision(2), expected: Revision(1) };
     assert_eq!(change(Some(Revision(1)), &json, 78), Err(stale));
-    assert!(matches!(change(None, &"{".into(), 79), Err(ConfigChangeError::Unreadable(_))));
+    assert_matches!(change(None, &"{".into(), 79), Err(ConfigChangeError::Unreadable(_)));
     for request_id in 100..150 {
         change(None, &json, request_id).expect("a valid configuration");
     }

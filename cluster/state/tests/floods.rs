@@ -1,5 +1,6 @@
 //! Floods of new keys: bounded memory, isolation between tenants, and complete cleanup.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use config::gateway::GatewayConfiguration;
@@ -86,10 +87,8 @@ fn a_flood_of_200_000_keys_uses_bounded_memory_and_leaves_nothing_behind() {
         // Each key leases one token, which expires as spent before the next entry.
         let items = (0..BATCH).map(|n| item(minted("acme", entry * BATCH + n), None, 0, 0, 1, MS)).collect();
         let outcome = apply(&mut cluster, at, 10 + entry, items);
-        assert!(matches!(
-            &outcome.batches[0],
-            BatchOutcome::Applied(items, _) if items.iter().all(|i| i.grant == 1)
-        ));
+        assert_matches!(&outcome.batches[0],
+            BatchOutcome::Applied(items, _) if items.iter().all(|i| i.grant == 1));
         most = most.max(cluster.state.ledger().buckets());
     }
 

@@ -1,5 +1,6 @@
 //! Accounts through Raft: reports, the calendar, the size of the log, and backups.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicU64;
 
 use quorumgate_cluster::backup::{BackupError, DecodedBackup, RestoreError};
@@ -305,7 +306,7 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
 
     // and it is not restored over existing data
     let refused = backup().restore(&world, &old.file, false).await.expect_err("it has data");
-    assert!(matches!(refused, RestoreError::NotEmpty { .. }), "{refused}");
+    assert_matches!(refused, RestoreError::NotEmpty { .. }, "{refused}");
 
     // when it is restored on another node
     let new = nodes(&["n2"]).remove(0);

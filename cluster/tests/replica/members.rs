@@ -3,6 +3,7 @@
 mod non_voters;
 mod unauthorized;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -132,7 +133,7 @@ impl TestCluster {
         let mut leave_states = self.at(index).leave_states();
         let wait = async |leave_states: &mut tokio::sync::watch::Receiver<LeaveState>, wanted: LeaveState| {
             let seen = tokio::time::timeout(LONG, leave_states.wait_for(|state| *state >= wanted)).await;
-            assert!(matches!(seen, Ok(Ok(_))), "it is {wanted:?}");
+            assert_matches!(seen, Ok(Ok(_)), "it is {wanted:?}");
         };
         wait(&mut leave_states, LeaveState::Draining).await;
         let voters = self.at(index).view();
@@ -222,7 +223,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     assert_eq!(founder.raft_id, Some(RaftId::BOOTSTRAP));
     let only = test_cluster.name(0);
     let error = test_cluster.at(0).leave(&only).await.expect_err("no voter would be left");
-    assert!(matches!(&error, OperationError::Unsafe(why) if why.contains("only voter")), "{error}");
+    assert_matches!(&error, OperationError::Unsafe(why) if why.contains("only voter"), "{error}");
 
     // when it becomes three, then five
     for count in [3, 5] {
@@ -265,10 +266,8 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     // and no node starts on the disk of one that left
     for gone in [0, second] {
         let fatal = refused(&test_cluster.nodes[gone]).await;
-        assert!(
-            matches!(&fatal, Fatal::Setup(why) if why.contains("removed") && why.contains("empty")),
-            "{fatal}"
-        );
+        assert_matches!(&fatal, Fatal::Setup(why) if why.contains("removed") && why.contains("empty"),
+            "{fatal}");
     }
     test_cluster.end().await;
 }
@@ -350,7 +349,7 @@ async fn a_node_with_a_lost_disk_takes_its_old_place_and_its_old_disk_is_refused
     // then no node starts on the old disk
     test_cluster.stop(victim).await;
     let fatal = refused(&old).await;
-    assert!(matches!(&fatal, Fatal::Setup(why) if why.contains("removed")), "{fatal}");
+    assert_matches!(&fatal, Fatal::Setup(why) if why.contains("removed"), "{fatal}");
     test_cluster.start(victim).await;
     test_cluster.settle(&FIVE[..3]).await;
     test_cluster.end().await;
@@ -464,10 +463,8 @@ async fn a_node_removed_while_down_is_fenced_and_learns_of_its_removal() {
         let fatal = refused(&test_cluster.nodes[gone]).await;
 
         // then it exits with advice, and the others are unaffected
-        assert!(
-            matches!(&fatal, Fatal::Setup(why) if why.contains("removed") && why.contains("empty")),
-            "{fatal}"
-        );
+        assert_matches!(&fatal, Fatal::Setup(why) if why.contains("removed") && why.contains("empty"),
+            "{fatal}");
         let after = (test_cluster.leader().await, test_cluster.at(asked).view().term);
         if after == before {
             break;
@@ -589,7 +586,7 @@ async fn operations_are_exclusive_and_preserve_the_quorum() {
     let other = (leader + 2) % 3;
     let unknown = name("unknown");
     let error = test_cluster.at(other).leave(&unknown).await.expect_err("there is no such member");
-    assert!(matches!(&error, OperationError::Unknown(why) if why.contains("n1, n2, n3")), "{error}");
+    assert_matches!(&error, OperationError::Unknown(why) if why.contains("n1, n2, n3"), "{error}");
 
     // given a leave in progress whose node is still draining
     let leader_name = test_cluster.name(leader);
@@ -600,7 +597,7 @@ async fn operations_are_exclusive_and_preserve_the_quorum() {
 
     // when another is requested
     let error = test_cluster.at(leader).leave(&leader_name).await.expect_err("one at a time");
-    assert!(matches!(&error, OperationError::Busy(why) if why.contains(other_name.as_str())), "{error}");
+    assert_matches!(&error, OperationError::Busy(why) if why.contains(other_name.as_str()), "{error}");
     let running = test_cluster.report(leader, |_| true).await.operation.expect("under way");
     assert_eq!((running.kind.as_str(), running.node.as_str()), ("leave", other_name.as_str()));
     test_cluster.go(other).await;

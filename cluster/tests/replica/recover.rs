@@ -1,6 +1,8 @@
 //! Recovery after quorum loss: the surviving disk becomes a new cluster that keeps its state and rejects the
 //! old nodes.
 
+use std::assert_matches;
+
 use quorumgate_cluster::recover::{FOLDER, IDENTITY, inspect, recover};
 use world::fatal::Fatal;
 
@@ -111,7 +113,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     let from = loopback::world(empty.path());
     let into = loopback::world(spare.path());
     let again = recover(&from, &into, &nodes[2].file, spare.path()).await.expect_err("it is n1's");
-    assert!(matches!(again, Fatal::Setup(_)), "{again:?}");
+    assert_matches!(again, Fatal::Setup(_));
 }
 
 #[tokio::test]

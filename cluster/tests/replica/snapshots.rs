@@ -1,6 +1,7 @@
 //! Snapshots: transfer to a lagging follower, restart from a snapshot and the log, and rejection of corrupt
 //! files.
 
+use std::assert_matches;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::AtomicU64;
 
@@ -312,7 +313,7 @@ async fn a_damaged_snapshot_is_rejected_with_a_reason() {
         let world = loopback::world(nodes[0].dir.path());
         let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it is damaged");
         // then the error says what is corrupt, where, and what to do
-        assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
+        assert_matches!(refused, Fatal::Storage(_));
         for part in ["reading the snapshot", "damaged at byte", "move the directory aside"] {
             assert!(refused.to_string().contains(part), "{part:?} in {refused}");
         }
@@ -360,21 +361,21 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     );
 
     // when only the first chunk arrives
-    assert!(matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset));
+    assert_matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset);
 
     // then the transfer is aborted, and the sender must restart it
     wait_for("the draft's end", || files(dir.path()) == 0).await;
     let late = incoming.take(old[1].clone()).await.expect_err("it has ended");
-    assert!(matches!(late, TransferError::Aborted), "{late}");
+    assert_matches!(late, TransferError::Aborted, "{late}");
 
     // when a transfer is running, then an older leader cannot disturb it, and an out-of-order chunk aborts it
     let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, Arc::default(), LONG);
-    assert!(matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_))));
+    assert_matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_)));
     assert_eq!(files(dir.path()), 1);
     let refused = incoming.take(old[0].clone()).await.expect_err("a newer one runs");
-    assert!(matches!(refused, TransferError::Superseded { .. }), "{refused}");
+    assert_matches!(refused, TransferError::Superseded { .. }, "{refused}");
     let refused = incoming.take(new[2].clone()).await.expect_err("the second is missing");
-    assert!(matches!(refused, TransferError::OutOfOrder { .. }), "{refused}");
+    assert_matches!(refused, TransferError::OutOfOrder { .. }, "{refused}");
     wait_for("the draft's end", || files(dir.path()) == 0).await;
 
     // and a complete transfer succeeds, and leaves no file if it is not installed
@@ -391,9 +392,9 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     // and a repeated chunk is acknowledged again, without harm to the transfer
     for (sent, wanted) in [(0, 1), (1, 2), (1, 2)] {
         let result = incoming.take(new[sent].clone()).await;
-        assert!(matches!(result, Ok(ChunkResult::Next(next)) if next == new[wanted].offset), "{result:?}");
+        assert_matches!(result, Ok(ChunkResult::Next(next)) if next == new[wanted].offset);
     }
-    assert!(matches!(incoming.take(new[2].clone()).await, Ok(ChunkResult::Complete(..))));
+    assert_matches!(incoming.take(new[2].clone()).await, Ok(ChunkResult::Complete(..)));
 
     // and a corrupt one is rejected without a fatal error
     let mut damaged = new[0].clone();

@@ -1,6 +1,7 @@
 //! A disk failure stops its node with a descriptive error. The others continue, no acknowledged write is
 //! lost, and no token is granted twice.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -133,7 +134,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
     for part in words.into_iter().chain([data.as_str(), "writing the log"]) {
         assert!(why.to_string().contains(part), "{part:?} in {why}");
     }
-    assert!(matches!(why, Fatal::Storage(_)), "{why:?}");
+    assert_matches!(why, Fatal::Storage(_));
 
     // and acknowledges nothing more, and never retries its disk
     assert!(replicas[victim].apply_configuration(limited("lost"), Some(Revision(7)), None).await.is_err());
@@ -256,7 +257,7 @@ async fn a_disk_that_is_full_at_start_is_named_at_start() {
     let world = faults.over(loopback::world(nodes[0].dir.path()));
     let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("there is no room");
     // then it fails at once
-    assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
+    assert_matches!(refused, Fatal::Storage(_));
     assert!(refused.to_string().contains("checking for free space: No space left"), "{refused}");
 }
 
@@ -280,7 +281,7 @@ async fn a_damaged_log_is_rejected_with_a_reason() {
     let world = loopback::world(nodes[0].dir.path());
     let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it is damaged");
     // then the error says what is corrupt and what to do
-    assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
+    assert_matches!(refused, Fatal::Storage(_));
     for part in ["the log", "checksum", "move the directory aside"] {
         assert!(refused.to_string().contains(part), "{part:?} in {refused}");
     }
@@ -304,7 +305,7 @@ async fn a_lost_log_is_reported_and_not_recreated() {
             let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it may vote twice");
 
             // then the error says what is lost and what to do
-            assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
+            assert_matches!(refused, Fatal::Storage(_));
             for part in ["raft.redb is missing or empty", "start this node with an empty one"] {
                 assert!(refused.to_string().contains(part), "{part:?} in {refused}");
             }

@@ -42,7 +42,7 @@ impl<'a> ValuePath<'a> {
     }
 
     fn text(&self, left_out: &BTreeSet<(String, usize)>) -> String {
-        let before = self.before.map(|path| path.text(left_out)).unwrap_or_default();
+        let before = self.before.map_or_default(|path| path.text(left_out));
         match self.step {
             Step::Key(key) if before.is_empty() => key.to_owned(),
             Step::Key(key) => format!("{before}.{key}"),

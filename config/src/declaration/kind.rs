@@ -239,7 +239,7 @@ impl Kind for DurationIn {
 
 /// A timeout from 1 ms to 1 h.
 pub(crate) fn timeout() -> DurationIn {
-    DurationIn(Duration::from_millis(1)..=Duration::from_secs(3_600))
+    DurationIn(Duration::from_millis(1)..=Duration::from_hours(1))
 }
 
 /// A size in bytes.

@@ -100,7 +100,7 @@ impl Search<'_> {
     }
 
     fn check_regex(&mut self, text: &str) {
-        let unanchored = text.strip_suffix('$').unwrap_or(text);
+        let unanchored = text.trim_suffix('$');
         if unanchored.ends_with("/*") || text.contains("/*/") {
             let mut regex = unanchored.replace("/*/", "/[^/]+/");
             if regex.ends_with("/*") {

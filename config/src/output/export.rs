@@ -255,7 +255,7 @@ fn endpoints(canonical: &Value, upstream: &Map<String, Value>) -> Value {
 fn flow(value: &Value, shape: &Shape) -> String {
     match (value, shape) {
         (_, Shape::Named("limit", _)) => {
-            LimitValue::deserialize(value).map(|limit| limit.to_string()).unwrap_or_default()
+            LimitValue::deserialize(value).map_or_default(|limit| limit.to_string())
         }
         (_, Shape::Named(_, shape)) => flow(value, shape),
         (_, Shape::Either(forms)) => match forms.iter().find(|form| accepts(form, value)) {

@@ -41,7 +41,7 @@ pub fn object<const N: usize>(required: &[&str], fields: [(&str, Value, &str); N
 /// The schema of the `tenants` section.
 pub fn tenants() -> Value {
     let keys = configuration::keys().into_iter().find(|key| key.name == "tenants");
-    keys.map(|key| value(&key.shape)).unwrap_or_default()
+    keys.map_or_default(|key| value(&key.shape))
 }
 
 /// A non-empty string.

@@ -80,7 +80,7 @@ impl Diagnostic {
 
     /// The path, the message and the help on one line, for input that is not a file.
     pub fn summary(&self) -> String {
-        self.message() + &self.help.as_ref().map(|help| format!(" (help: {help})")).unwrap_or_default()
+        self.message() + &self.help.as_ref().map_or_default(|help| format!(" (help: {help})"))
     }
 
     /// The path and the message on one line.
@@ -315,7 +315,7 @@ impl<'a> Source<'a> {
             None => (self.name.to_owned(), position.line),
         };
         let source = usize::try_from(position.line - 1).ok().and_then(|index| self.lines.get(index));
-        let shown = source.map(|source| excerpt(line, position.column, source)).unwrap_or_default();
+        let shown = source.map_or_default(|source| excerpt(line, position.column, source));
         format!("{name}:{line}:{}: {message}\n{shown}", position.column)
     }
 }

@@ -95,7 +95,7 @@ impl<'a> ConfigValue<'a> {
             return Some(integer);
         }
         let text = self.node.as_text()?.trim();
-        let digits = text.strip_suffix(".0").unwrap_or(text).replace('_', "");
+        let digits = text.trim_suffix(".0").replace('_', "");
         digits.parse().ok().filter(|integer: &i128| integer.to_string() == digits)
     }
 
@@ -302,7 +302,7 @@ impl<'a> ConfigValue<'a> {
             let low = show_duration(*range.start());
             let high = show_duration(*range.end());
             let examples_fit =
-                range.contains(&Duration::from_millis(250)) && range.contains(&Duration::from_secs(3600));
+                range.contains(&Duration::from_millis(250)) && range.contains(&Duration::from_hours(1));
             let examples = if examples_fit { ", such as 250ms, 10s, 5m or 1h" } else { "" };
             let wanted = format!("a duration from {low} to {high}{examples}");
             self.report(diagnostics, wanted).help = parsed.err().and_then(|bad| Expected::from(bad).help);

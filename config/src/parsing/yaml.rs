@@ -347,7 +347,7 @@ fn find_node<'t>(tree: &'t Node, path: &str) -> (&'t Node, Found) {
 
 /// Follows the key at the start of `path`. Returns its position, its value and the rest of the path.
 fn follow_key<'t, 'p>(entries: &'t [(Key, Node)], path: &'p str) -> Option<(Position, &'t Node, &'p str)> {
-    let path = path.strip_prefix('.').unwrap_or(path);
+    let path = path.trim_prefix('.');
     let matching = entries.iter().filter_map(|(key, value)| {
         let rest = path.strip_prefix(key.text.as_str())?;
         let is_whole_key = rest.is_empty() || rest.starts_with(['.', '[']);
@@ -558,6 +558,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -586,7 +588,7 @@ mod tests {
             let tree = read(&format!("a: {written}")).unwrap();
             assert_eq!(tree.get("a").unwrap().as_text(), Some(written));
         }
-        assert!(matches!(read("a: 0xff").unwrap().get("a").unwrap().value, Value::Integer(255)));
+        assert_matches!(read("a: 0xff").unwrap().get("a").unwrap().value, Value::Integer(255));
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub fn normalize(host: &str) -> Option<Cow<'_, str>> {
         let address: Ipv6Addr = inner.strip_suffix(']')?.parse().ok()?;
         return Some(format!("[{address}]").into());
     }
-    let name = host.strip_suffix('.').unwrap_or(host);
+    let name = host.trim_suffix('.');
     // One pass, because this runs for every request. No label may be empty.
     let mut is_lower = true;
     let mut previous = b'.';

@@ -57,7 +57,7 @@ fn parts(text: &str) -> Result<Vec<Part>, &'static str> {
 }
 
 fn placeholder(text: &str) -> Result<Part, &'static str> {
-    let name = text.strip_suffix('*').unwrap_or(text);
+    let name = text.trim_suffix('*');
     if name.starts_with(|c: char| c.is_ascii_digit()) {
         return Err("name the group, as in `(?<id>[0-9]+)`, and write {id}");
     }

@@ -28,7 +28,7 @@ section! {
         /// Response headers that pages may read, in addition to the gateway's own.
         expose: Vec<String> = texts(text(parse_header_name), 64).or_empty("none"),
         /// How long a browser may cache a preflight response.
-        max_age: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(86_400)).or("10m"),
+        max_age: Duration = DurationIn(Duration::ZERO..=Duration::from_hours(24)).or("10m"),
     }
 }
 

@@ -261,7 +261,7 @@ pub(crate) fn parse_cookie_path(text: &str) -> Result<String, Expected> {
 
 /// A leading dot has no meaning (RFC 6265 section 5.2.3).
 pub(crate) fn parse_cookie_domain(text: &str) -> Result<String, Expected> {
-    parse_one_host(text.strip_prefix('.').unwrap_or(text))
+    parse_one_host(text.trim_prefix('.'))
 }
 
 fn parse_new_domain(text: &str) -> Result<String, Expected> {

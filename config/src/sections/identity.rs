@@ -100,7 +100,7 @@ section! {
         cache_for: Duration = DurationIn(Duration::from_secs(1)..=Duration::from_secs(3_600)).or("30s"),
         /// How much longer a cached token is accepted while the provider is unavailable.
         stale_for as "stale_if_error": Duration =
-            DurationIn(Duration::ZERO..=Duration::from_secs(24 * 3_600)).or("0s"),
+            DurationIn(Duration::ZERO..=Duration::from_hours(24)).or("0s"),
     }
 }
 

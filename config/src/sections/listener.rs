@@ -154,7 +154,7 @@ pub fn is_certificate_name(name: &str) -> bool {
 }
 
 fn parse_certificate_reference(text: &str) -> Result<String, BadName> {
-    if is_certificate_name(text.strip_prefix("acme:").unwrap_or(text)) {
+    if is_certificate_name(text.trim_prefix("acme:")) {
         return Ok(text.to_owned());
     }
     Err(BadName { found: text.to_owned(), expected: "a name from `quorumgate certificate list`" })

@@ -195,7 +195,7 @@ section! {
             .optional("`timeout`; without that, at most `4m` while a fallback is left"),
         /// How long a node tries the model last after consecutive failures. A provider's `Retry-After` takes
         /// precedence.
-        cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s"),
+        cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_hours(1)).or("30s"),
         /// The model's context window. A prompt that clearly exceeds it is rejected.
         max_input_tokens: u64 = Number(1..=Self::TOKENS_MAX).required(),
         /// The most output tokens of one choice. A request's own maximum is lowered to it. `0` is for
@@ -223,7 +223,7 @@ section! {
 }
 
 fn attempt_timeout() -> DurationIn {
-    DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
+    DurationIn(Duration::from_millis(1)..=Duration::from_hours(24))
 }
 
 /// Drops a required value if another one is invalid, so that the checks across sections do not report that

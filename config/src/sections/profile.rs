@@ -18,7 +18,7 @@ use crate::upstream::Upstream;
 /// Long enough for two lost SYN packets, which a burst of connections causes at a server with a short
 /// backlog.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
+const LONG_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// A set of defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ profile_keys! {
     ConnectTimeout: connect_timeout = Duration::from_secs(1),
     ResponseTimeout: response_timeout = Duration::from_secs(10),
     BodyIdleTimeout: body_idle_timeout = Duration::from_secs(30),
-    TunnelIdleTimeout: tunnel_idle_timeout = Duration::from_secs(300),
+    TunnelIdleTimeout: tunnel_idle_timeout = Duration::from_mins(5),
     ConnectionsMax: connections_max = 256,
 }
 

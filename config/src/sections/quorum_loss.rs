@@ -57,7 +57,7 @@ impl RateLimits {
 
 impl QuorumLoss {
     /// Also the maximum of a route's `serve_stale_for`.
-    pub const SERVE_FOR_MAX: Duration = Duration::from_secs(24 * 3600);
+    pub const SERVE_FOR_MAX: Duration = Duration::from_hours(24);
 }
 
 /// What a whole configuration allows a node without a quorum. Times count from the expiry of the node's view

@@ -286,7 +286,7 @@ impl Quota {
     /// The longest `wait` without a queue.
     pub const SHORT_WAIT_MAX: Duration = Duration::from_secs(10);
     /// The default timeout of OpenAI's and Anthropic's SDKs.
-    pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(600);
+    pub const QUEUE_WAIT_MAX: Duration = Duration::from_mins(10);
 
     /// A quota with default settings. With an amount, it is a concurrency limit until `period` is set.
     pub fn new(name: QuotaName, key: Vec<KeyPart>, limit: impl Into<LimitValue>) -> Self {

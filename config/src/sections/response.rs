@@ -61,7 +61,7 @@ fn parse_media_range(text: &str) -> Result<String, Expected> {
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$&-^_.+".contains(&byte))
     };
     let is_range = text.split_once('/').is_some_and(|(kind, subtype)| {
-        is_name(kind) && (subtype == "*" || is_name(subtype.strip_prefix("*+").unwrap_or(subtype)))
+        is_name(kind) && (subtype == "*" || is_name(subtype.trim_prefix("*+")))
     });
     if is_range || text == "*/*" {
         return Ok(text.to_ascii_lowercase());

@@ -107,11 +107,11 @@ section! {
         timeout: Option<Duration> = timeout().optional("`response_timeout` of the upstream").always_stored(),
         /// Like `timeout`, but until the end of the response body. It does not close WebSockets.
         total_timeout: Option<Duration> =
-            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("none"),
+            DurationIn(Duration::from_millis(1)..=Duration::from_hours(24)).optional("none"),
         /// How long a response body, a gRPC stream or a WebSocket may be idle. Overrides the upstream's
         /// `body_idle_timeout` and `tunnel_idle_timeout`.
         stream_idle_timeout: Option<Duration> =
-            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
+            DurationIn(Duration::from_millis(1)..=Duration::from_hours(24))
                 .optional("the timeouts of the upstream"),
         /// Whether a request may be retried after an endpoint has received it, whatever its method (a search
         /// by POST, for example). Applies to bodies of up to 64 KiB.
@@ -191,7 +191,7 @@ section! {
     /// Settings for `Idempotency-Key`.
     stored pub struct IdempotencyKeys {
         /// How long the cluster keeps a response for replay.
-        keep_for: Duration = DurationIn(Duration::from_secs(60)..=Duration::from_secs(7 * 86_400)).or("24h"),
+        keep_for: Duration = DurationIn(Duration::from_mins(1)..=Duration::from_hours(7 * 24)).or("24h"),
     }
 }
 

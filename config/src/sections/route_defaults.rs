@@ -43,7 +43,7 @@ section! {
         timeout: Option<Duration> = timeout().optional("none"),
         /// How long a response body, a gRPC stream or a WebSocket may be idle.
         stream_idle_timeout: Option<Duration> =
-            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("none"),
+            DurationIn(Duration::from_millis(1)..=Duration::from_hours(24)).optional("none"),
         /// Whether redirects that name the endpoint are rewritten to point to the gateway.
         rewrite_location: bool = Boolean.or("true"),
         /// Whether to keep the `X-Request-Id` of a trusted proxy.

@@ -75,7 +75,7 @@ impl Decimal {
     pub fn parse(text: &str) -> Result<Self, BadAmount> {
         const TOO_LARGE: BadAmount = BadAmount::TooLarge { max: Unit::SCALED_MAX };
         let text = text.trim();
-        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let unsigned = text.trim_prefix('-');
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let exponent: i8 = exponent.parse().map_err(|_| BadAmount::NotANumber)?;
         let (whole, places) = mantissa.split_once('.').unwrap_or((mantissa, "0"));

@@ -13,7 +13,7 @@ use crate::date::DateOrTime;
 
 /// A string that is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("found {found:?}, expected {expected}{}", help.map(|help| format!(" ({help})")).unwrap_or_default())]
+#[error("found {found:?}, expected {expected}{}", help.map_or_default(|help| format!(" ({help})")))]
 pub struct BadUnit {
     pub found: String,
     /// A description of valid input.

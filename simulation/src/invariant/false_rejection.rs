@@ -89,7 +89,7 @@ impl FalseRejection {
     fn charges(&self, revision: usize, request: &Request) -> Vec<ExpectedCharge<'_>> {
         let revision = &self.limits.gateway()[revision];
         let who = Requester::of(request, self.limits.gateway());
-        revision.takes(&request.route).map_or_else(Vec::new, |route| expected_charges(revision, route, &who))
+        revision.takes(&request.route).map_or_default(|route| expected_charges(revision, route, &who))
     }
 
     /// Counts a request for the buckets of every revision, at the highest cost.

@@ -117,8 +117,8 @@ pub(super) mod testing {
     /// One revision for each limit of the quota `q`. `None` if the revision has no quota.
     pub fn plan_with(limits: &[Option<&str>]) -> Plan {
         let revision = |limit: &Option<&str>| {
-            let quotas = limit
-                .map_or_else(String::new, |limit| format!("quotas: {{q: {{key: tenant, limit: {limit}}}}}"));
+            let quotas =
+                limit.map_or_default(|limit| format!("quotas: {{q: {{key: tenant, limit: {limit}}}}}"));
             let charges = if limit.is_some() { ", quotas: [q]" } else { "" };
             let text = format!(
                 "upstreams: {{first: {{endpoints: [\"http://first.example\"]}}}}

@@ -103,7 +103,7 @@ impl Revision {
 
         let conditions = &route.matches;
         let mut target = with_conditions(route).ok_or(Unreachable::NoExample)?;
-        target.model = entry.map(|entry| entry.name.to_string()).unwrap_or_default();
+        target.model = entry.map_or_default(|entry| entry.name.to_string());
         let inference = self.inference_path(route, model);
         let paths = paths(&conditions.path, inference.as_deref().unwrap_or_default());
         if paths.is_empty() {

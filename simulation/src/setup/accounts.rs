@@ -82,7 +82,7 @@ pub fn draw_with_fallbacks(seed: u64, machines: Setup) -> Setup {
 fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
     let mut random = Random::new(seed, "accounts");
     let boundary = random.pick(&BOUNDARIES);
-    let zone = boundary.time_zone.map(|zone| format!(", time_zone: {zone}")).unwrap_or_default();
+    let zone = boundary.time_zone.map_or_default(|zone| format!(", time_zone: {zone}"));
     let lead = SignedDuration::from_secs(i64::try_from(random.within(7..=24)).expect("a small number"));
     let start = boundary.at.parse::<Timestamp>().expect("a valid timestamp") - lead;
 
@@ -156,7 +156,7 @@ impl Document {
     fn revision(&self, billing_anchor: Option<&str>, random: &mut Random) -> Revision {
         let [free, gold] = self.plans.each_ref().map(|limits| limits.join(", "));
         let plan = *random.pick(&["free", "standard", "standard", "gold"]);
-        let anchor = billing_anchor.map(|date| format!(", billing_anchor: \"{date}\"")).unwrap_or_default();
+        let anchor = billing_anchor.map_or_default(|date| format!(", billing_anchor: \"{date}\""));
 
         let (models, listed) =
             if self.has_fallbacks { (FALLBACKS, ", models: [main-*, small]") } else { ("", "") };

@@ -84,7 +84,7 @@ impl ChangingLimits {
 
     /// Its line in the routes' section.
     pub fn route(&self) -> String {
-        let quotas = self.name.map_or_else(String::new, |name| format!(", quotas: [{name}]"));
+        let quotas = self.name.map_or_default(|name| format!(", quotas: [{name}]"));
         format!(
             "  - {{name: metered, match: {{path: /metered}}, upstream: first, \
              access: {{issuers: [dev], scopes: []}}{quotas}}}\n"

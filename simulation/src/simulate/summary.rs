@@ -94,7 +94,7 @@ impl<'r> Summary<'r> {
         let mut cases = Vec::from_iter(cases);
 
         let whole_log = experiment.whole_log.as_ref();
-        let mut disagreements = whole_log.map(|log| log.disagreements.clone()).unwrap_or_default();
+        let mut disagreements = whole_log.map_or_default(|log| log.disagreements.clone());
         disagreements.extend(replay_disagreement(&cases[0], &experiment.logged_served));
         if !disagreements.is_empty() {
             for case in &mut cases[1..] {

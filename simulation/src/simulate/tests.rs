@@ -1,5 +1,7 @@
 //! What the plans of an experiment contain. `simulation/tests/simulate.rs` runs such plans.
 
+use std::assert_matches;
+
 use clap::Parser;
 use serde_json::{Value, json};
 
@@ -93,7 +95,7 @@ fn a_new_route_takes_the_logged_requests_that_match_it() {
         let cases = prepare(&[SHOP, &with_route(conditions)], &(line(json!({})) + &line(request))).cases;
 
         assert_eq!(destinations(&cases[0]), ["orders", "orders"], "{conditions}");
-        assert!(matches!(destinations(&cases[1])[..], ["new", "orders"] | ["orders", "new"]), "{conditions}");
+        assert_matches!(destinations(&cases[1])[..], ["new", "orders"] | ["orders", "new"], "{conditions}");
     }
 }
 

@@ -4,7 +4,6 @@
 //! Most bodies are sent at once. Long ones are streamed for more than a second, so that faults hit in the
 //! middle of them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -18,7 +17,7 @@ use super::http::HttpError;
 use crate::history::request::RequestNumber;
 use crate::history::script::Script;
 
-pub type Body = BoxBody<Bytes, Infallible>;
+pub type Body = BoxBody<Bytes, !>;
 
 /// Requests with this number or a larger one have long bodies, and so have their responses.
 const LONG: RequestNumber = 1_000_000_000;
@@ -59,7 +58,7 @@ pub fn lasting(mut bytes: Bytes, time: Duration) -> Body {
     let pause = time / u32::try_from(pauses).expect("at most a day");
 
     let start = bytes.split_to(bytes.len() - pauses);
-    let start = stream::iter([Ok::<_, Infallible>(Frame::data(start))]);
+    let start = stream::iter([Ok::<_, !>(Frame::data(start))]);
     let rest = BodyStream::new(slowly(bytes, 1, pause));
     BodyExt::boxed(StreamBody::new(futures_util::StreamExt::chain(start, rest)))
 }

@@ -158,7 +158,7 @@ impl Ca {
             return Ok(problem(403, "unauthorized"));
         }
 
-        let thumbprint = account.map(|account| self.state().accounts[account].clone()).unwrap_or_default();
+        let thumbprint = account.map_or_default(|account| self.state().accounts[account].clone());
         let response = match path.split_once('/').unwrap_or((path, "")) {
             _ if fault == Some(CaFault::Fails) => problem(503, "serverInternal"),
             ("directory", _) => {

@@ -172,7 +172,7 @@ fn violated_quotas(body: &Bytes) -> Vec<String> {
         quotas: Vec<String>,
     }
 
-    serde_json::from_slice::<Problem>(body).map(|problem| problem.quotas).unwrap_or_default()
+    serde_json::from_slice::<Problem>(body).map_or_default(|problem| problem.quotas)
 }
 
 struct Client {

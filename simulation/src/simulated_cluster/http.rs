@@ -85,7 +85,7 @@ pub fn token(
 
     let TokenClaims { kid, issuer, audience, scopes, custom, is_published } = claims;
     let scopes: Vec<&str> = scopes.iter().map(String::as_str).collect();
-    let lifetime = Duration::from_secs(2 * 86_400);
+    let lifetime = Duration::from_hours(2 * 24);
     let grant = Grant { kid, issuer, audience, tenant, client, scopes: &scopes, claims: custom, lifetime };
     // Issued a day ago, so that it is valid after a wall clock jumps back.
     let minted = mint(secret, &grant, UnixMs((start.as_second().unsigned_abs() - 86_400 - since_s) * 1000));

@@ -2,7 +2,6 @@
 //! [sessions](super::sessions).
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,7 +30,7 @@ use crate::revision::access::Credential;
 use crate::revision::sessions::called_issuer;
 
 /// Longer than any node waits.
-const HANGS: Duration = Duration::from_secs(60);
+const HANGS: Duration = Duration::from_mins(1);
 
 /// The provider's keys: number 1 from the start, and one more for each `new-key` fault. All stay published.
 #[derive(Clone)]
@@ -117,7 +116,7 @@ impl Provider {
 
     async fn introspect(&self, node: HostNumber, issuer: &str, form: Incoming) -> Value {
         // The node may have disconnected.
-        let form = form.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let form = form.collect().await.map_or_default(|body| body.to_bytes());
         let fields: BTreeMap<String, String> = serde_urlencoded::from_bytes(&form).unwrap_or_default();
         let Some(session) = fields.get("token").and_then(|token| Session::verify(issuer, token)) else {
             return json!({"active": false});
@@ -150,7 +149,7 @@ async fn response(
     provider: Provider,
     node: HostNumber,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let (head, form) = request.into_parts();
     let introspected = called_issuer(head.uri.path());
     if introspected.is_some() {

@@ -5,7 +5,6 @@ mod exchange;
 mod scripted;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -191,7 +190,7 @@ async fn response(
     node: HostNumber,
     reset: Arc<tokio::sync::Notify>,
     request: Request<Incoming>,
-) -> Result<Response<ExchangeBody>, Infallible> {
+) -> Result<Response<ExchangeBody>, !> {
     let Some(number) = number_of(request.headers()) else {
         return Ok(Exchange::new(None, 0, node).respond(health(upstream.fault()).await, false));
     };
@@ -272,7 +271,7 @@ async fn apply_fault(
             intact_body
         }
         Some(UpstreamFault::Hangs) => {
-            tokio::time::sleep(Duration::from_secs(60)).await;
+            tokio::time::sleep(Duration::from_mins(1)).await;
             intact_body
         }
         Some(UpstreamFault::Crawls) => {

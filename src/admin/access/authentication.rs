@@ -84,7 +84,7 @@ pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next:
         return AdminRejection::forbidden(error).into_response();
     }
     let caller = request.headers().get(CALLER_HEADER);
-    let name = caller.map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
+    let name = caller.map_or_default(|value| String::from_utf8_lossy(value.as_bytes()));
     let principal = Principal { name: printable_name(&name), role: Role::Owner, ..Principal::default() };
     let operation = routes::matched(&request);
     let denied = controller::reject_other_writer(&admin, operation, request.uri());
@@ -233,7 +233,7 @@ pub fn check_issuer(admin: &AdminState, issuer: &IssuerName) -> Result<(), Unsui
     if known.is_some_and(|known| known.allowed_tenants.iter().any(|tenant| tenant == ANY_TENANT)) {
         return Err(UnsuitableIssuer::AnyTenant(issuer.clone()));
     }
-    let keys = known.map(Issuer::active_keys).unwrap_or_default();
+    let keys = known.map_or_default(Issuer::active_keys);
     if keys.is_empty() {
         return Err(UnsuitableIssuer::NoKeys(issuer.clone()));
     }

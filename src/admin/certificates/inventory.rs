@@ -65,11 +65,7 @@ impl Inventory {
                 next_attempt_ms: next_attempt.map(|at| at.0),
                 error: schedule.error(host, self.now),
             }),
-            ..schedule
-                .stored
-                .acme_certificate(host)
-                .map(|certificate| self.info(certificate))
-                .unwrap_or_default()
+            ..schedule.stored.acme_certificate(host).map_or_default(|certificate| self.info(certificate))
         }
     }
 }

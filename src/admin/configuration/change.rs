@@ -39,7 +39,7 @@ use crate::rejection::AdminRejection;
 use crate::{AdminState, tenants};
 
 /// The length of a canary trial without `confirm_within`.
-const DEFAULT_CANARY_TRIAL: Duration = Duration::from_secs(3_600);
+const DEFAULT_CANARY_TRIAL: Duration = Duration::from_hours(1);
 /// Bounds the retries of a change that concurrent changes overtake.
 const ATTEMPTS_MAX: usize = 16;
 /// How long to wait for this node to learn a revision that the leader already has.
@@ -265,8 +265,7 @@ impl<'a> Attempts<'a> {
         }
 
         // Authorization comes before any file is read or any URL is fetched.
-        let active_contracts =
-            self.admin.routes.load().map(|active| active.contracts.clone()).unwrap_or_default();
+        let active_contracts = self.admin.routes.load().map_or_default(|active| active.contracts.clone());
         let authorize = {
             let change = Arc::clone(&self.change);
             let view = Arc::clone(&view);

@@ -93,7 +93,7 @@ pub async fn add_callers(admin: &AdminState, changes: &mut [OperationChange]) ->
 pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -> AdminRejection {
     let count = breaking.len();
     breaking.truncate(DESCRIBED_MAX);
-    let warning = add_callers(admin, &mut breaking).await.map(|warning| warning + "\n").unwrap_or_default();
+    let warning = add_callers(admin, &mut breaking).await.map_or_default(|warning| warning + "\n");
     let described: String = breaking.iter().map(ToString::to_string).collect();
     let rest = if count > DESCRIBED_MAX {
         format!("`quorumgate plan` lists all {count} operations.\n")

@@ -66,7 +66,7 @@ fn read_limit(quota: &Quota, value: &Value) -> Result<LimitValue, InvalidSetting
     }
     let syntax_error = |errors: Vec<Diagnostic>| InvalidSetting::Syntax {
         quota: quota.name.clone(),
-        summary: errors.first().map(Diagnostic::summary).unwrap_or_default(),
+        summary: errors.first().map_or_default(Diagnostic::summary),
     };
     let limit = LimitValue::parse(&value.to_string()).map_err(syntax_error)?.value;
     if quota.accepts(limit) && limit.amount().is_none_or(|amount| amount.included().is_none()) {
@@ -92,7 +92,7 @@ fn read_models(document: &GatewayConfiguration, names: &[String]) -> Result<Vec<
 /// The settings that do not have their full effect.
 pub(super) fn warnings(view: &View, tenant: Option<&TenantId>, settings: &KeySettings) -> Vec<String> {
     let Some(document) = &view.configuration else { return Vec::new() };
-    let tenant = tenant.map(|id| view.tenants.effective(document, id)).unwrap_or_default();
+    let tenant = tenant.map_or_default(|id| view.tenants.effective(document, id));
 
     let mut warnings = Vec::new();
     for quota in &document.quotas {

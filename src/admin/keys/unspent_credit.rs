@@ -55,7 +55,7 @@ pub(super) async fn warnings(admin: &AdminState, name: String, tenant: Option<Te
 fn warning(accounts: &Accounts, name: &str, row: &UsageRow) -> Option<String> {
     let left = Some(unspent(accounts, row)).filter(|left| *left > 0)?;
     let unit = row.quota.unit;
-    let route = row.label.route().map(|route| format!(" on route {route}")).unwrap_or_default();
+    let route = row.label.route().map_or_default(|route| format!(" on route {route}"));
     Some(format!(
         "API key {name} leaves {} {unit} of unspent credit in quota {}{route}, which no other key can spend. \
          To keep the credit, create a key with the same name and tenant. To move it, find its grants with \

@@ -60,7 +60,7 @@ pub async fn update(
     provisioner::check_key(&principal, key)?;
     provisioner::check_key(&principal, &edited)?;
 
-    let current = view.keyring.settings(&key_name).map(|it| KeySettings::clone(it)).unwrap_or_default();
+    let current = view.keyring.settings(&key_name).map_or_default(|it| KeySettings::clone(it));
     let update = settings::read(&view, &patch, &current).map_err(AdminRejection::invalid)?;
     let settings = update.applied_to(current.clone()).map_err(AdminRejection::invalid)?;
     let keeps_pause = edit.paused.is_none_or(|paused| paused == view.keyring.is_paused(&key_name));

@@ -160,9 +160,7 @@ impl<'a> Analysis<'a> {
     /// Reports a period that a new billing anchor moves.
     fn check_anchor(&mut self, quota: &Quota, before: &TenantRecord, after: &'a TenantRecord) {
         let Some((kind, minute)) = quota.period.zip(self.minute()) else { return };
-        let cycle = |record: &TenantRecord| {
-            record.billing_anchor.map(|anchor| anchor.cycle(kind)).unwrap_or_default()
-        };
+        let cycle = |record: &TenantRecord| record.billing_anchor.map_or_default(|anchor| anchor.cycle(kind));
         if cycle(before) == cycle(after) || self.closes(quota) {
             return;
         }

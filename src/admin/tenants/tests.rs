@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use api::tenants::{TenantImpactKind as Kind, TenantQuery};
 use config::amount::Amount;
 use config::ids::NodeName;
@@ -156,7 +158,7 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
     let pending = "acme (plan free at 2027-02-01T00:00:00Z)";
     assert_impacts(&fixture.schedule(json!({"plan": "free"})), &[]);
     let without_plans = check_plans(&fixture.context().view, &Default::default());
-    assert!(matches!(without_plans, Err(PlanInUse::Scheduled { tenants: 1, .. })));
+    assert_matches!(without_plans, Err(PlanInUse::Scheduled { tenants: 1, .. }));
     assert_impacts(&fixture.set(json!({"plan": "gold"})), &[(Kind::SchedulePending, pending)]);
     assert_impacts(
         &fixture.schedule(json!({"limits": {"monthly": 3}})),

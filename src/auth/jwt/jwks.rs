@@ -309,6 +309,8 @@ mod tests {
         }
     }
 
+    use std::assert_matches;
+
     use super::*;
     use crate::jwt::testing::{Signer, base64url};
 
@@ -389,7 +391,7 @@ mod tests {
         let (found, skipped) =
             set(&[keys("enc", KEYS_MAX), keys("sig", KEYS_MAX + 2)].concat()).expect("keys");
         assert_eq!(found.len(), KEYS_MAX);
-        assert!(matches!(skipped[..], [SkippedKey { error: KeyError::TooMany, .. }]), "{skipped:?}");
+        assert_matches!(skipped[..], [SkippedKey { error: KeyError::TooMany, .. }]);
     }
 
     #[test]

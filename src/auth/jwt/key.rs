@@ -43,7 +43,7 @@ pub enum KeyError {
     NotBase64 { member: &'static str },
     #[error(
         "unsupported key type {kty}{}",
-        crv.as_ref().map(|crv| format!(" with curve {crv}")).unwrap_or_default()
+        crv.as_ref().map_or_default(|crv| format!(" with curve {crv}"))
     )]
     UnsupportedType { kty: String, crv: Option<String> },
     #[error("the algorithm {alg:?} cannot be used with a key of type {kty}")]

@@ -271,7 +271,7 @@ fn compile_logins(
                 logins.extend(login_settings(issuer).map(compile));
             }
             Err(error) => {
-                let client = name.map(|name| format!(".clients.{name}")).unwrap_or_default();
+                let client = name.map_or_default(|name| format!(".clients.{name}"));
                 let path = format!("issuers.{}.login{client}.client_secret", issuer.name);
                 problems.push(Unusable { path, why: error.to_string() });
             }

@@ -81,7 +81,7 @@ fn purpose(login: &LoginId) -> String {
 }
 
 fn cookie_name(login: &LoginId, index: usize) -> String {
-    let client = login.client.as_ref().map(|client| format!("~{client}")).unwrap_or_default();
+    let client = login.client.as_ref().map_or_default(|client| format!("~{client}"));
     let index = if index == 0 { String::new() } else { format!(".{index}") };
     format!("{COOKIE_PREFIX}session-{}{client}{index}", login.issuer)
 }

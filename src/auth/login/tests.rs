@@ -1,5 +1,6 @@
 //! Logins and sessions, with a browser's cookie jar and a provider that signs with a static key.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -307,7 +308,7 @@ fn a_session_expires_with_its_first_token_and_is_renewed_without_an_id_token() {
     assert!(site.identity(&renewed).grants("read"));
 
     let stranger = session.renewed(&site.verifiers, &site.login, &response(json!({"sub": "bob"})));
-    assert!(matches!(stranger, Err(AuthError::Invalid { .. })));
+    assert_matches!(stranger, Err(AuthError::Invalid { .. }));
 }
 
 #[test]

@@ -39,7 +39,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 const PRUNE_AT: usize = 1_000;
 /// How long a renewal's result is reused. A browser may have sent more requests before it received the new
 /// cookies.
-const RENEWED_TTL: Duration = Duration::from_secs(60);
+const RENEWED_TTL: Duration = Duration::from_mins(1);
 const FAILED_TTL: Duration = Duration::from_secs(2);
 /// Concurrent queries to the leader.
 const LEADER_QUERIES_MAX: usize = 4;

@@ -22,7 +22,7 @@ pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The log warns of certificates that expire sooner than this.
 const EXPIRES_SOON_MS: u64 = 14 * 24 * 60 * 60 * 1000;
 /// How often the log repeats the warning.
-const WARN_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const WARN_INTERVAL: Duration = Duration::from_hours(24);
 /// The largest PEM file that is accepted.
 const PEM_BYTES_MAX: usize = 1 << 20;
 

@@ -30,7 +30,7 @@ pub(super) async fn find(node: AdminAddress, input: &Input) -> Vec<Unusable> {
 
 /// Each file's place in the configuration, and its name.
 fn named_files(yaml: &str) -> BTreeSet<(String, String)> {
-    let document = config::gateway::parse(yaml).map(|checked| checked.value).unwrap_or_default();
+    let document = config::gateway::parse(yaml).map_or_default(|checked| checked.value);
     let mut files: BTreeSet<_> =
         document.contracts.into_iter().map(|it| (format!("contracts.{}.file", it.name), it.file)).collect();
     for issuer in document.issuers {

@@ -128,7 +128,7 @@ fn outcome(membership: &MembershipStatus, id: u64) -> Result<Option<&FinishedOpe
 
 /// Such as `replace node-1 by node-4`.
 pub fn title(kind: &str, node: &str, replacement: Option<&str>) -> String {
-    let replacement = replacement.map(|name| format!(" by {name}")).unwrap_or_default();
+    let replacement = replacement.map_or_default(|name| format!(" by {name}"));
     format!("{kind} {node}{replacement}")
 }
 
@@ -142,6 +142,8 @@ pub fn describe(operation: &RunningOperation) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -156,12 +158,10 @@ mod tests {
             ],
             joining: None,
         };
-        assert!(matches!(outcome(&membership, 10), Ok(Some(finished)) if finished.id == 10));
-        assert!(
-            matches!(outcome(&membership, 20), Err(OperationError::Failed { reason }) if reason == "slow")
-        );
-        assert!(matches!(outcome(&membership, 40), Ok(None)));
-        assert!(matches!(outcome(&membership, 50), Ok(None)));
-        assert!(matches!(outcome(&membership, 5), Err(OperationError::ResultExpired)));
+        assert_matches!(outcome(&membership, 10), Ok(Some(finished)) if finished.id == 10);
+        assert_matches!(outcome(&membership, 20), Err(OperationError::Failed { reason }) if reason == "slow");
+        assert_matches!(outcome(&membership, 40), Ok(None));
+        assert_matches!(outcome(&membership, 50), Ok(None));
+        assert_matches!(outcome(&membership, 5), Err(OperationError::ResultExpired));
     }
 }

@@ -92,7 +92,7 @@ impl Init {
         let applied = applied.transpose().map_err(InitError::NotApplied)?;
 
         let output = InitOutput { created, applied: applied.as_ref().map(|applied| &applied.reply.value) };
-        let summary = applied.as_ref().map(|applied| format!("{}\n", applied.text)).unwrap_or_default();
+        let summary = applied.as_ref().map_or_default(|applied| format!("{}\n", applied.text));
         let text =
             format!("Cluster created. Nodes that list this node as a peer join automatically.\n{summary}");
         print::result(format, &output, &text)?;

@@ -18,7 +18,7 @@ use crate::command::token::SigningError;
 
 /// The longest wait for one event, such as an election or the start of a node. Only a broken cluster needs
 /// that long.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+pub const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 /// The interval at which the demo checks for such an event.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of each such check.

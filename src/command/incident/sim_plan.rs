@@ -83,7 +83,7 @@ pub fn render(events: &Events, configs: &[String]) -> String {
     plan += &format!("nodes: {}\n", events.nodes.len().max(1));
     plan += if faults.is_empty() { "faults: []\n" } else { "faults:\n" };
     for fault in &faults {
-        let duration = fault.duration_ms.map(|ms| format!(" for {}", seconds(ms))).unwrap_or_default();
+        let duration = fault.duration_ms.map_or_default(|ms| format!(" for {}", seconds(ms)));
         plan += &format!("  - at {} {}{duration}\n", seconds(fault.at_ms - start_ms), fault.action);
     }
 

@@ -47,6 +47,8 @@ pub(super) fn check<'k>(room: KeyRoom, keys: impl Iterator<Item = &'k HashedKey>
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Checks keys `k0`, `k1`, … of these tenants against a cluster for 10 keys, in which `a` has `k0` and `k1`.
@@ -70,10 +72,7 @@ mod tests {
         assert!(check_tenants("aabcdefghi").is_ok());
 
         let error = check_tenants("aabcdefghijk").expect_err("two too many");
-        assert!(matches!(
-            error,
-            NoRoom { used: 2, new: 10, fitting: 8, cause: KeyringError::KeysFull { .. } }
-        ));
+        assert_matches!(error, NoRoom { used: 2, new: 10, fitting: 8, cause: KeyringError::KeysFull { .. } });
     }
 
     #[test]
@@ -82,7 +81,7 @@ mod tests {
 
         for (tenants, expected) in [("aaaaaa", 3), ("aabcaaa", 4)] {
             let error = check_tenants(tenants).expect_err(tenants);
-            assert!(matches!(error.cause, KeyringError::KeyShareFull { .. }), "{error}");
+            assert_matches!(error.cause, KeyringError::KeyShareFull { .. }, "{error}");
             assert_eq!(error.fitting, expected);
         }
     }

@@ -48,8 +48,7 @@ impl ClosePeriodArgs {
 
 fn summary(request: &ClosePeriod, result: &PeriodsClosed, is_dry_run: bool) -> String {
     let tenant = &result.tenant;
-    let settings =
-        request.set.as_ref().map(|patch| format!(" The next one has {patch}.")).unwrap_or_default();
+    let settings = request.set.as_ref().map_or_default(|patch| format!(" The next one has {patch}."));
     let mut text = if result.repeated {
         format!("The period of tenant {tenant} was already closed. Nothing was changed.\n")
     } else if is_dry_run {

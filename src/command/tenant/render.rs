@@ -5,9 +5,8 @@ use api::tenants::{ScheduledTenantChange, TenantDetails, TenantSettings, TenantS
 
 pub(super) fn details(details: &TenantDetails) -> String {
     let own = details.record.as_ref().or(details.configured.as_ref()).cloned().unwrap_or_default();
-    let plan = own.plan.map(|plan| format!(", on the plan {plan}")).unwrap_or_default();
-    let anchor =
-        own.billing_anchor.map(|anchor| format!(", with the billing anchor {anchor}")).unwrap_or_default();
+    let plan = own.plan.map_or_default(|plan| format!(", on the plan {plan}"));
+    let anchor = own.billing_anchor.map_or_default(|anchor| format!(", with the billing anchor {anchor}"));
     let limits = details.effective.iter().map(|(quota, limit)| {
         let source = if own.limits.get(quota) == Some(limit) { " (own limit)" } else { "" };
         format!("  {quota}: {}{source}", limit_yaml(limit))

@@ -159,6 +159,8 @@ fn limit_json(limit: &str) -> Option<serde_json::Value> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::*;
@@ -185,8 +187,8 @@ mod tests {
         };
         let patch = clear(&["b=1"]).to_patch().expect("valid flags");
         assert_eq!(json!(patch), json!({"plan": null, "limits": {"a": null, "b": "1"}}));
-        assert!(matches!(clear(&["a=1"]).to_patch(), Err(SettingError::RepeatedLimit(_))));
-        assert!(matches!(clear(&["b=none"]).to_patch(), Err(SettingError::AmbiguousLimit(_))));
+        assert_matches!(clear(&["a=1"]).to_patch(), Err(SettingError::RepeatedLimit(_)));
+        assert_matches!(clear(&["b=none"]).to_patch(), Err(SettingError::AmbiguousLimit(_)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ const SUMMARY_CHARS_MAX: usize = 500;
 /// A CA does not say in a standard way what a rate limit counts. At Let's Encrypt, the limits of an account
 /// or an address admit the next request within this time, whereas those of a domain last from 12 minutes to
 /// days.
-const SHARED_RATE_LIMIT_MAX: Duration = Duration::from_secs(60);
+const SHARED_RATE_LIMIT_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {

@@ -24,7 +24,7 @@ use super::{Round, account};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An order that takes longer continues in a later round, so that it does not block other hosts.
-const POLLING_MAX: Duration = Duration::from_secs(60);
+const POLLING_MAX: Duration = Duration::from_mins(1);
 /// An order that is stuck at the CA is replaced after at most this many attempts.
 const ATTEMPTS_PER_ORDER: u32 = 8;
 

@@ -114,6 +114,8 @@ impl instant_acme::HttpClient for Transport {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use gateway_io::outbound::testing::{response, scripted};
     use instant_acme::NewAccount;
     use world::testing::TestWorld;
@@ -139,7 +141,7 @@ mod tests {
             error_after(head, r#"{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many"}"#)
                 .await;
         assert_eq!(error.summary(), "the CA responded with 429 Too Many Requests: rateLimited: too many");
-        assert_eq!(error.retry_after(), Some(Duration::from_secs(86_400)));
+        assert_eq!(error.retry_after(), Some(Duration::from_hours(24)));
         assert!(!error.affects_all_hosts());
         let problem = r#"{"type": "urn:ietf:params:acme:error:rateLimited"}"#;
         assert!(error_after("429 Too Many Requests\r\nretry-after: 36", problem).await.affects_all_hosts());
@@ -156,6 +158,6 @@ mod tests {
     #[tokio::test]
     async fn a_directory_with_an_invalid_url_is_an_error() {
         let error = error_after("200 OK", r#"{"newNonce": "", "newAccount": "", "newOrder": ""}"#).await;
-        assert!(matches!(error, AcmeError::Url(_)), "{error}");
+        assert_matches!(error, AcmeError::Url(_), "{error}");
     }
 }

@@ -20,7 +20,7 @@ use world::BootNs;
 use crate::metrics::BillingDelays;
 
 /// Nodes report a period, and a receiver gets its events, within seconds.
-const DELAY_MAX: Duration = Duration::from_secs(10 * 60);
+const DELAY_MAX: Duration = Duration::from_mins(10);
 /// Keys that an alert names.
 const NAMED_MAX: usize = 4;
 /// Accounts whose undelivered events are timed.
@@ -137,7 +137,7 @@ impl BillingBacklog {
     pub fn delays(&self) -> BillingDelays {
         BillingDelays {
             by_node: self.nodes.iter().map(|(_, delay)| *delay).max().unwrap_or_default(),
-            by_request: self.keys.first().map(|(_, delay)| *delay).unwrap_or_default(),
+            by_request: self.keys.first().map_or_default(|(_, delay)| *delay),
             pending_webhooks: self.webhooks.events,
             webhook_wait: self.webhooks.longest_wait,
         }

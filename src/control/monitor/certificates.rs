@@ -28,7 +28,7 @@ impl Monitor {
     /// The certificates of `https.certificates` in this node's file.
     pub fn file_certificates(&self) -> Arc<FileCertificates> {
         let https = self.node.tls_listeners.iter().find(|listener| listener.name == "https");
-        https.map(|listener| listener.active.borrow().files.clone()).unwrap_or_default()
+        https.map_or_default(|listener| listener.active.borrow().files.clone())
     }
 
     pub(super) fn listener_certificates(&self) -> Vec<ListenerCertificate> {

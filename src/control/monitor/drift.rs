@@ -12,7 +12,7 @@ use state::ids::Revision;
 use world::BootNs;
 
 /// New files may wait this long, as for a rolling restart that brings their secrets.
-const APPLY_WITHIN: Duration = Duration::from_secs(300);
+const APPLY_WITHIN: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub struct DriftTracker {

@@ -208,8 +208,7 @@ impl Probe {
             );
         }
 
-        let joining =
-            self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
+        let joining = self.replica.join_status().map_or_default(|state| format!(" (join request: {state})"));
         if view.raft_id.is_none() {
             let detail = if self.replica.is_non_voter() {
                 format!("waiting for the voters to admit this non-voter{joining}")

@@ -22,13 +22,13 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const WINDOW_SAMPLES: usize = 12;
 /// Keeps one slow write on an idle node from raising the alert.
 const WINDOW_WRITES_MIN: u64 = 3;
-const SKEW_CRITICAL: Duration = Duration::from_secs(60);
+const SKEW_CRITICAL: Duration = Duration::from_mins(1);
 /// The shortest default `wait` of a quota.
 const WRITE_SLOW_MS: u64 = 250;
 const FREE_WARNING_BYTES: u64 = 512 << 20;
 const FREE_CRITICAL_BYTES: u64 = 128 << 20;
 /// The file is replaced within seconds, but the operator must still learn of it.
-const SNAPSHOT_DAMAGE_SHOWN_FOR: Duration = Duration::from_secs(3_600);
+const SNAPSHOT_DAMAGE_SHOWN_FOR: Duration = Duration::from_hours(1);
 
 impl Monitor {
     pub(super) fn machine_status(&self) -> MachineStatus {

@@ -28,9 +28,9 @@ const REPORT_PERCENT: u64 = 5;
 const REPORTED_MAX: usize = 20;
 /// A bucket that refills within this time stays full until the rate is exceeded, so its usage is measured by
 /// the rate.
-const FAST_REFILL: Duration = Duration::from_secs(60);
+const FAST_REFILL: Duration = Duration::from_mins(1);
 const CACHE_ENTRIES_MAX: usize = 1_000;
-const CACHE_TTL_MAX: Duration = Duration::from_secs(600);
+const CACHE_TTL_MAX: Duration = Duration::from_mins(10);
 
 /// The last observed usage of slowly refilling buckets, each with its expiry. It outlasts the leases that it
 /// was read from.

@@ -255,7 +255,7 @@ fn quota_advice(record: &RequestRecord, config: &GatewayConfiguration, placehold
 
 fn credit_advice(record: &RequestRecord, config: &GatewayConfiguration) -> String {
     let (name, tenant) = exceeded_quota(record, config);
-    let tenant = tenant.map(|tenant| format!(" --tenant '{tenant}'")).unwrap_or_default();
+    let tenant = tenant.map_or_default(|tenant| format!(" --tenant '{tenant}'"));
     let raise = quota_advice(record, config, "AMOUNT");
     format!("{raise} Or add credit with `quorumgate quota grant {name}{tenant} AMOUNT --id ID`.")
 }

@@ -157,9 +157,9 @@ fn traffic(
         route: name.as_ref().map(ToString::to_string),
         path,
         tcp_listeners,
-        hosts: route.map(|route| route.matches.hosts.clone()).unwrap_or_default(),
-        methods: route.map(|route| route.matches.methods.clone()).unwrap_or_default(),
-        protection: route.map(|route| protection(route, active)).unwrap_or_default(),
+        hosts: route.map_or_default(|route| route.matches.hosts.clone()),
+        methods: route.map_or_default(|route| route.matches.methods.clone()),
+        protection: route.map_or_default(|route| protection(route, active)),
         upstreams: route.into_iter().flat_map(Route::upstreams).map(ToString::to_string).collect(),
         quotas: route
             .into_iter()

@@ -44,7 +44,7 @@ impl SecretGap {
 impl Monitor {
     /// The members that lack a secret which `next` adds to the active configuration.
     pub async fn secret_gaps(&self, view: &View, next: &GatewayConfiguration) -> Vec<SecretGap> {
-        let active = view.configuration.as_deref().map(sources).unwrap_or_default();
+        let active = view.configuration.as_deref().map_or_default(sources);
         let added = &sources(next) - &active;
         if added.is_empty() {
             return Vec::new();

@@ -51,7 +51,7 @@ pub(super) fn statuses(config: &GatewayConfiguration, counts: &SloWindows) -> Ve
 /// For every SLO: its route, its index in [`NAMES`], and the fraction of requests that may miss it.
 pub fn error_budgets(config: &GatewayConfiguration) -> impl Iterator<Item = (&Route, usize, f64)> {
     config.routes.iter().flat_map(|route| {
-        let targets = route.slo.as_ref().map(Objectives::shares).unwrap_or_default();
+        let targets = route.slo.as_ref().map_or_default(Objectives::shares);
         let budget = |target| f64::from(Percentage::WHOLE - u32::from(target)) / f64::from(Percentage::WHOLE);
         targets
             .into_iter()

@@ -39,7 +39,7 @@ impl Monitor {
                 let subject = Subject::of(&view);
                 let monitor = Arc::clone(self);
                 let check = move || {
-                    let found = subject.map(Subject::unsafe_settings).unwrap_or_default();
+                    let found = subject.map_or_default(Subject::unsafe_settings);
                     *monitor.unsafe_settings.lock() = found;
                 };
                 // A view that is held keeps its version of all tenants and keys in memory.

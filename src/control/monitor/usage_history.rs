@@ -29,7 +29,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// a core.
 const PAUSE_FACTOR: u32 = 100;
 /// Alerts about billing fire after ten minutes.
-const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(120);
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_mins(2);
 /// Keys with a curve, divided evenly among the calendar quotas.
 const CURVES_MAX: usize = 10_000;
 const POINTS_MAX: usize = 64;

@@ -12,7 +12,7 @@ use world::BootNs;
 use crate::metrics::PeriodTotals;
 
 /// The alert is resolved when nothing has been waived for this long.
-const QUIET_TIME: Duration = Duration::from_secs(15 * 60);
+const QUIET_TIME: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Default)]
 pub(super) struct WaivedCosts(BTreeMap<QuotaName, Trend>);

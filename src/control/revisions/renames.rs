@@ -175,6 +175,8 @@ fn check_distinct(quotas: &[Quota]) -> Result<(), RenameError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use config::amount::{Amount, Unit};
 
     use super::*;
@@ -233,7 +235,7 @@ mod tests {
 
     #[test]
     fn an_unknown_previous_name_is_an_error_if_a_quota_disappears_and_otherwise_a_warning() {
-        assert!(matches!(apply(&["a", "b<x"]), Err(RenameError::Misspelled { .. })));
+        assert_matches!(apply(&["a", "b<x"]), Err(RenameError::Misspelled { .. }));
         let (stored, warnings) = apply(&["a", "b", "b<x"]).expect("it changes nothing");
         assert_eq!(stored, quotas("b"));
         assert!(warnings[0].contains("no quota \"x\""), "{warnings:?}");
@@ -242,10 +244,10 @@ mod tests {
     #[test]
     fn usage_is_neither_shared_nor_converted() {
         for last in ["a b", "c<a d<b"] {
-            assert!(matches!(apply(&["a", "b<a", last]), Err(RenameError::SharedId { .. })), "{last}");
+            assert_matches!(apply(&["a", "b<a", last]), Err(RenameError::SharedId { .. }), "{last}");
         }
         let mut in_tokens = quotas("b<a");
         in_tokens[0].unit = Unit::Tokens;
-        assert!(matches!(resolve(&mut in_tokens, &quotas("a"), &[]), Err(RenameError::Incompatible { .. })));
+        assert_matches!(resolve(&mut in_tokens, &quotas("a"), &[]), Err(RenameError::Incompatible { .. }));
     }
 }

@@ -1,7 +1,5 @@
 //! Notices changes of referenced Secrets and ConfigMaps. It receives only metadata, and keeps none.
 
-use std::convert::Infallible;
-
 use futures_util::StreamExt;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kubernetes::ObjectKey;
@@ -27,7 +25,7 @@ pub async fn follow_references(context: &Context, collection: Collection) {
     }
 }
 
-async fn watch(context: &Context, collection: &Collection, task: &str) -> Result<Infallible, KubeError> {
+async fn watch(context: &Context, collection: &Collection, task: &str) -> Result<!, KubeError> {
     let Context { api_server, cache, references, health, .. } = context;
     let api = api_of(api_server, collection, collection.kind.version());
 

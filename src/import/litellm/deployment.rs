@@ -93,7 +93,7 @@ impl<'a> EntryConverter<'a, '_> {
         'a: 't,
     {
         if let Some(provider) = params.get("custom_llm_provider").text()? {
-            return Ok(vec![(provider, target.strip_prefix(&format!("{provider}/")).unwrap_or(target))]);
+            return Ok(vec![(provider, target.trim_prefix(&format!("{provider}/")))]);
         }
         if let Some(pair) = target.split_once('/') {
             return Ok(vec![pair]);

@@ -28,7 +28,7 @@ impl<'a> PriceFile<'a> {
             if has_price
                 && entry.get("mode").text()?.is_none_or(|mode| is_among(mode, "chat responses embedding"))
             {
-                let name = name.strip_prefix(&format!("{provider}/")).unwrap_or(name);
+                let name = name.trim_prefix(&format!("{provider}/"));
                 metered.entry(provider).or_default().insert(name, entry);
             }
         }

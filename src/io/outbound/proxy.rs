@@ -119,8 +119,7 @@ fn is_exempt(url: &WebUrl, no_proxy: &str) -> bool {
         if entry == "*" {
             return true;
         }
-        let host =
-            if entry.parse::<IpAddr>().is_ok() { entry } else { entry.strip_suffix(&port).unwrap_or(entry) };
+        let host = if entry.parse::<IpAddr>().is_ok() { entry } else { entry.trim_suffix(&port) };
         entries.push(host.trim_start_matches('*').trim_matches(['[', ']']));
     }
     let matcher = Matcher::builder().all("any.invalid").no(entries.join(",")).build_lossy();

@@ -66,6 +66,8 @@ fn merge(base: &str, mut relative: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn follow(location: &'static str) -> Result<String, RedirectError> {
@@ -90,7 +92,7 @@ mod tests {
     #[test]
     fn another_scheme_host_or_port_is_not_followed() {
         for location in ["http://id.test/keys", "//other.test/keys", "https://id.test:8443/keys"] {
-            assert!(matches!(follow(location), Err(RedirectError::OtherOrigin(_))), "{location}");
+            assert_matches!(follow(location), Err(RedirectError::OtherOrigin(_)), "{location}");
         }
         assert_eq!(follow("https://id.test@other.test/"), Err(RedirectError::InvalidLocation));
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use http::{HeaderMap, header};
 use world::UnixMs;
 
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 
 /// The requested delay, at most 5 minutes.
 pub fn retry_after(headers: &HeaderMap, now: UnixMs) -> Option<Duration> {

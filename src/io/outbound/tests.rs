@@ -1,5 +1,6 @@
 //! The client against scripted servers at the other end of in-memory pipes.
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -47,9 +48,9 @@ async fn redirects_and_decompressed_bodies_are_bounded() {
     responses.push(response("200 OK\r\ncontent-encoding: gzip", &gzip(&vec![0; RESPONSE_BYTES_MAX + 1])));
     let (client, _) = scripted(&TestWorld::new(), responses);
     let error = get(&client, "http://id.test/").await.expect_err("a loop");
-    assert!(matches!(error.cause, Cause::Redirect(RedirectError::TooMany)), "{error}");
+    assert_matches!(error.cause, Cause::Redirect(RedirectError::TooMany), "{error}");
     let error = get(&client, "http://id.test/").await.expect_err("too large");
-    assert!(matches!(error.cause, Cause::TooLarge), "{error}");
+    assert_matches!(error.cause, Cause::TooLarge, "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -83,14 +84,14 @@ async fn https_is_tunnelled_through_the_proxy() {
         vec![response("403 Forbidden", b""), b"HTTP/1.1 200 Connection established\r\n\r\n".to_vec()];
     let (client, script) = scripted(&world, responses);
     let error = get(&client, "https://id.test/keys").await.expect_err("it is rejected");
-    assert!(matches!(error.cause, Cause::Proxy(ProxyError::Rejected(StatusCode::FORBIDDEN))), "{error}");
+    assert_matches!(error.cause, Cause::Proxy(ProxyError::Rejected(StatusCode::FORBIDDEN)), "{error}");
     assert_eq!(
         script.requests.lock()[0],
         "proxy.test:3128 CONNECT id.test:443 HTTP/1.1\r\nhost: id.test:443\r\n\r\n"
     );
     // Once the tunnel is open, TLS begins, for which this world has no CA.
     let error = get(&client, "https://id.test/keys").await.expect_err("there is no CA");
-    assert!(matches!(error.cause, Cause::Tls(TlsClientError::NoSystemCa)), "{error}");
+    assert_matches!(error.cause, Cause::Tls(TlsClientError::NoSystemCa), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +108,7 @@ async fn credentials_are_read_for_each_call() {
     let service = |credentials| Service { url: &url, ca: None, credentials: Some(credentials) };
 
     let error = client.get(service(&bearer)).await.expect_err("there is no file");
-    assert!(matches!(error.cause, Cause::Credentials(CredentialsError::FileMissing(_))), "{error}");
+    assert_matches!(error.cause, Cause::Credentials(CredentialsError::FileMissing(_)), "{error}");
     for (credentials, secret, expected) in [
         (&bearer, "one\n", "Bearer one"),
         (&bearer, "\u{feff}two\r\n", "Bearer two"),

@@ -46,7 +46,7 @@ fn read(input: &[u8]) -> Option<(Option<SocketAddr>, usize)> {
         static RUNTIME: Runtime = Builder::new_current_thread().enable_time().build().expect("a runtime");
     }
     let mut rest = input;
-    let source = RUNTIME.with(|runtime| runtime.block_on(read_header(&mut rest, Duration::from_secs(3600))));
+    let source = RUNTIME.with(|runtime| runtime.block_on(read_header(&mut rest, Duration::from_hours(1))));
     Some((source.ok()?, input.len() - rest.len()))
 }
 

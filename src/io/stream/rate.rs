@@ -48,7 +48,7 @@ impl Credit {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(3_600);
+    const LONG: Duration = Duration::from_hours(1);
 
     /// How long a peer lasts that sends `bytes` every `every`, up to a day.
     fn lasts(credit: Credit, bytes: u64, every: Duration) -> Duration {

@@ -228,7 +228,7 @@ impl<'a> AnnotationParser<'a> {
 
     pub fn seconds(&mut self, name: &str) -> Option<u64> {
         let if_invalid = Handling::Ignore("Write a number of seconds, such as \"60\".");
-        self.value(name, if_invalid, |value| value.strip_suffix('s').unwrap_or(value).parse().ok())
+        self.value(name, if_invalid, |value| value.trim_suffix('s').parse().ok())
     }
 
     pub fn list(&mut self, name: &str, default: &'static str) -> Vec<&'a str> {

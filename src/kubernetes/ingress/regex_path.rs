@@ -67,7 +67,7 @@ impl RegexPath {
         let (start, rest) = match path.split_at_checked(2) {
             Some(("/?", rest)) => ("", rest),
             Some(("/*" | "/+", rest)) => ("/*", rest),
-            _ => ("", path.strip_prefix('/').unwrap_or(path)),
+            _ => ("", path.trim_prefix('/')),
         };
 
         // Copies the expression, and names its capture groups `g1`, `g2` and so on.

@@ -182,8 +182,8 @@ impl HostTranslator<'_, '_> {
         let service = backend.service.as_ref();
         PathVariables {
             namespace: self.ingress.object.key.namespace.clone(),
-            service_name: service.map(|it| it.name.clone()).unwrap_or_default(),
-            service_port: service.map(|it| it.port().to_string()).unwrap_or_default(),
+            service_name: service.map_or_default(|it| it.name.clone()),
+            service_port: service.map_or_default(|it| it.port().to_string()),
             group_count: 0,
         }
     }

@@ -18,7 +18,7 @@ use crate::spec::route::{
 };
 use crate::spec::{Isolated, refers_to};
 
-const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 
 /// Returns all rules, and the causes of the invalid ones by index.
 pub(super) fn convert(

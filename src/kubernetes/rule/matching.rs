@@ -193,7 +193,7 @@ fn has_outer_alternative(expression: &str) -> bool {
 }
 
 fn unanchored(expression: &str) -> &str {
-    let rest = expression.strip_prefix('^').unwrap_or(expression);
+    let rest = expression.trim_prefix('^');
     rest.strip_suffix('$').filter(|rest| !rest.ends_with('\\')).unwrap_or(rest)
 }
 

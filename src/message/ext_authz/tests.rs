@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 
 use super::messages::{Header, Status};
@@ -34,7 +35,7 @@ fn approving(ok: OkResponse) -> CheckResponse {
 #[test]
 fn an_approval_needs_status_0_and_exactly_one_message() {
     let message = grpc_framing::frame(&approving(OkResponse::default()));
-    assert!(matches!(decide_with(Some("0"), message.clone()), Ok(AuthDecision::Approved(_))));
+    assert_matches!(decide_with(Some("0"), message.clone()), Ok(AuthDecision::Approved(_)));
 
     for (status, body, error) in [
         (Some("7"), message.clone(), InvalidDecision::CallFailed(7)),

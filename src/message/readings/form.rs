@@ -128,7 +128,7 @@ fn is_small(headers: &HeaderMap) -> bool {
 
 fn has_boundary(content_type: &str) -> bool {
     let Some((_, value)) = content_type.split_once("boundary=") else { return false };
-    let value = value.strip_prefix('"').unwrap_or(value);
+    let value = value.trim_prefix('"');
     content_type.starts_with("multipart/") && value.starts_with(|c: char| !matches!(c, '"' | ';' | ','))
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use http::Version;
 
 use super::*;
@@ -25,7 +27,7 @@ fn a_path_is_compared_in_one_form_and_forwarded_as_it_was_sent() {
     }
     for ambiguous in ["/a/../b", "/a/..;/b", "/a%5c..", "/%zz"] {
         let request = http::Request::get(ambiguous).header("host", "h");
-        assert!(matches!(check(request), Err(Rejection::Malformed { .. })), "{ambiguous}");
+        assert_matches!(check(request), Err(Rejection::Malformed { .. }), "{ambiguous}");
     }
 }
 
@@ -55,8 +57,8 @@ fn a_login_returns_to_a_forwarded_host_only_if_it_is_valid_listed_and_from_a_tru
 #[test]
 fn a_request_needs_exactly_one_host() {
     let get = || http::Request::get("/a");
-    assert!(matches!(check(get()), Err(Rejection::Malformed { .. })));
-    assert!(matches!(check(get().header("host", "a").header("host", "a")), Err(Rejection::Malformed { .. })));
+    assert_matches!(check(get()), Err(Rejection::Malformed { .. }));
+    assert_matches!(check(get().header("host", "a").header("host", "a")), Err(Rejection::Malformed { .. }));
     for bad in [
         "", "a b", "u@a", "a/b", "a,b", "a%2eb", ":80", "a:x", "a:65536", "a:80:80", "[::1", "[a]", "::1",
         "[::1]a", "a..", ".a", "a..b",
@@ -80,7 +82,7 @@ fn the_authority_and_the_host_header_must_agree() {
         assert_eq!((received.host(), received.path()), ("target", "/a"));
     }
     for other in ["other", "target:81", "u@target", "targe", "a b"] {
-        assert!(matches!(get("http://target/a", other), Err(Rejection::Malformed { .. })), "{other}");
+        assert_matches!(get("http://target/a", other), Err(Rejection::Malformed { .. }), "{other}");
     }
     for bad in ["http://target:8443/a", "http://u@target/a", "ftp://target/a"] {
         assert!(get(bad, "target").is_err(), "{bad}");
@@ -105,19 +107,16 @@ fn lookalike_and_unsupported_methods_are_rejected() {
         assert_eq!(ask(taken, "/").expect("a method").method().as_str(), taken);
     }
     for lookalike in ["get", "Post", "oPTIONS"] {
-        assert!(matches!(ask(lookalike, "/"), Err(Rejection::Malformed { .. })), "{lookalike}");
+        assert_matches!(ask(lookalike, "/"), Err(Rejection::Malformed { .. }), "{lookalike}");
     }
     for unsupported in [("TRACE", "/"), ("CONNECT", "a:80")] {
-        assert!(
-            matches!(ask(unsupported.0, unsupported.1), Err(Rejection::NotSupported { .. })),
-            "{unsupported:?}"
-        );
+        assert_matches!(ask(unsupported.0, unsupported.1), Err(Rejection::NotSupported { .. }));
     }
-    assert!(matches!(ask("OPTIONS", "*"), Err(Rejection::NotSupported { .. })));
+    assert_matches!(ask("OPTIONS", "*"), Err(Rejection::NotSupported { .. }));
     let asterisk = http::Uri::builder().scheme("http").authority("a").path_and_query("*").build();
     let second = http::Request::builder().method("OPTIONS").uri(asterisk.expect("a target"));
-    assert!(matches!(check(second.version(Version::HTTP_2)), Err(Rejection::NotSupported { .. })));
-    assert!(matches!(ask("GET", "*"), Err(Rejection::Malformed { .. })));
+    assert_matches!(check(second.version(Version::HTTP_2)), Err(Rejection::NotSupported { .. }));
+    assert_matches!(ask("GET", "*"), Err(Rejection::Malformed { .. }));
 }
 
 #[test]
@@ -131,7 +130,7 @@ fn lookalikes_of_reserved_headers_are_rejected() {
         "x-request_id",
         "x.forwarded.for",
     ] {
-        assert!(matches!(with(lookalike), Err(Rejection::Malformed { .. })), "{lookalike}");
+        assert_matches!(with(lookalike), Err(Rejection::Malformed { .. }), "{lookalike}");
     }
     assert!(with("my_field").is_ok());
 }
@@ -140,7 +139,7 @@ fn lookalikes_of_reserved_headers_are_rejected() {
 fn whitespace_around_a_header_value_is_rejected() {
     let with = |value: &str| check(http::Request::get("/").header("host", "a").header("x-a", value));
     for blank in [" 1", "1 ", "\t1", "1\t", " "] {
-        assert!(matches!(with(blank), Err(Rejection::Malformed { .. })), "{blank:?}");
+        assert_matches!(with(blank), Err(Rejection::Malformed { .. }));
     }
     assert!(with("").is_ok() && with("1 2\t3").is_ok());
 }
@@ -151,16 +150,16 @@ fn the_body_length_must_be_unambiguous_and_within_the_limit() {
     assert!(check(post().header("content-length", "100")).is_ok());
     assert!(check(post().header("transfer-encoding", "Chunked")).is_ok());
     let large = check(post().header("content-length", "101"));
-    assert!(matches!(large, Err(Rejection::BodyTooLarge { bytes_max: 100 })));
+    assert_matches!(large, Err(Rejection::BodyTooLarge { bytes_max: 100 }));
     for unclear in ["+1", "01", "1, 1", "", "18446744073709551617", "1 "] {
         let unclear = check(post().header("content-length", unclear));
-        assert!(matches!(unclear, Err(Rejection::Malformed { .. })), "{unclear:?}");
+        assert_matches!(unclear, Err(Rejection::Malformed { .. }));
     }
     assert!(check(post().header("content-length", "1").header("content-length", "1")).is_err());
     let both = check(post().header("content-length", "1").header("transfer-encoding", "chunked"));
-    assert!(matches!(both, Err(Rejection::Malformed { .. })));
+    assert_matches!(both, Err(Rejection::Malformed { .. }));
     let coded = check(post().header("transfer-encoding", "gzip, chunked"));
-    assert!(matches!(coded, Err(Rejection::NotSupported { .. })));
+    assert_matches!(coded, Err(Rejection::NotSupported { .. }));
 }
 
 #[test]
@@ -168,14 +167,14 @@ fn only_100_continue_is_a_supported_expectation() {
     let post = |expect: &str| http::Request::post("/a").header("host", "a").header("expect", expect);
     assert!(check(post("100-Continue")).is_ok());
     for other in ["", "200-ok", "100-continue, x"] {
-        assert!(matches!(check(post(other)), Err(Rejection::ExpectationFailed)), "{other}");
+        assert_matches!(check(post(other)), Err(Rejection::ExpectationFailed), "{other}");
     }
 }
 
 #[test]
 fn connect_is_not_supported_and_an_upgrade_is_an_offer() {
     let connect = || http::Request::builder().method("CONNECT").uri("/a").header("host", "a");
-    assert!(matches!(check(connect()), Err(Rejection::NotSupported { .. })));
+    assert_matches!(check(connect()), Err(Rejection::NotSupported { .. }));
     let extended = check(connect().extension(Protocol::from_static("websocket"))).expect("RFC 8441");
     assert_eq!((extended.method().as_str(), extended.protocol()), ("GET", Some("websocket")));
     let upgrade = http::Request::get("/a").header("host", "a").header("upgrade", "websocket");
@@ -190,7 +189,7 @@ fn non_ascii_characters_in_a_query_are_percent_encoded() {
     }
 
     let too_long = http::Request::get(format!("/?{}", "ü".repeat(20_000))).header("host", "h");
-    assert!(matches!(check(too_long), Err(Rejection::Malformed { .. })));
+    assert_matches!(check(too_long), Err(Rejection::Malformed { .. }));
 }
 
 #[test]

@@ -115,7 +115,7 @@ impl InputError {
     }
 
     fn client_detail(&self) -> String {
-        let name = self.name.as_ref().map(|name| format!(" parameter {name}")).unwrap_or_default();
+        let name = self.name.as_ref().map_or_default(|name| format!(" parameter {name}"));
         let separator = if self.pointer.is_empty() { "" } else { " " };
         format!("{}{name}{separator}{} {}", self.location, printable::line(&self.pointer), self.detail)
     }

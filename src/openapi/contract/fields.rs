@@ -57,7 +57,7 @@ pub(super) fn subscripts(mut rest: &str) -> impl Iterator<Item = &str> {
             _ if rest.is_empty() => return None,
             Some(inner) => inner.split_once(']').unwrap_or((rest, "")),
             None => {
-                let inner = rest.strip_prefix('.').unwrap_or(rest);
+                let inner = rest.trim_prefix('.');
                 inner.split_at(inner.find(['[', '.']).unwrap_or(inner.len()))
             }
         };

@@ -66,8 +66,8 @@ impl SecurityPolicy {
             let rule = SchemeRule {
                 declared: scheme.credential.verified_as(),
                 kinds: kinds.clone(),
-                issuers: settings.map(|settings| settings.issuers.clone()).unwrap_or_default(),
-                scopes: settings.map(|settings| settings.scopes.clone()).unwrap_or_default(),
+                issuers: settings.map_or_default(|settings| settings.issuers.clone()),
+                scopes: settings.map_or_default(|settings| settings.scopes.clone()),
                 foreign_sources: (0..locations.len())
                     .filter(|index| is_foreign(&locations[*index]))
                     .collect(),
@@ -209,7 +209,7 @@ fn kinds(
     };
 
     let mut accepted = set(!access.issuers.is_empty(), access.api_keys, access.client_certificates);
-    let chosen = settings.map(|own| set(!own.issuers.is_empty(), own.api_keys, false)).unwrap_or_default();
+    let chosen = settings.map_or_default(|own| set(!own.issuers.is_empty(), own.api_keys, false));
     let declared = scheme.credential.verified_as();
 
     if !chosen.is_empty() {

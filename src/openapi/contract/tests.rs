@@ -239,8 +239,7 @@ fn a_body_is_validated_and_its_errors_have_pointers_but_no_values() {
         let found = check
             .run(&contract, body.as_bytes(), 100, &[])
             .err()
-            .map(|rejection| rejection.to_string())
-            .unwrap_or_default();
+            .map_or_default(|rejection| rejection.to_string());
 
         assert!(found.ends_with(expected) && found.is_empty() == expected.is_empty(), "{body:.80}: {found}");
     }
@@ -273,7 +272,7 @@ fn body_error(contract: &CompiledContract, media_type: &str, body: &[u8], tolera
     let check = contract.operations[0].body_check(&request("POST /", &[("content-type", media_type)]));
     let result =
         check.and_then(|check| check.expect("it is validated").run(contract, body, 1_000, tolerated));
-    result.err().map(|rejection| rejection.to_string()).unwrap_or_default()
+    result.err().map_or_default(|rejection| rejection.to_string())
 }
 
 fn with_content(content: &str) -> CompiledContract {

@@ -39,8 +39,8 @@ impl ResourceName {
         }
 
         let pattern = pattern::normalize(pattern);
-        let pattern = pattern.strip_prefix('^').unwrap_or(&pattern);
-        let pattern = pattern.strip_suffix('$').unwrap_or(pattern);
+        let pattern = pattern.trim_prefix('^');
+        let pattern = pattern.trim_suffix('$');
         Self::new(pattern::split_at_slashes(pattern)?.into_iter().map(|part| match part {
             "" => None,
             "[^/]+" => Some(Segment::One),

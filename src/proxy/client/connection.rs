@@ -1,7 +1,6 @@
 //! One client connection: PROXY protocol, TLS, then requests. The client's first bytes decide between
 //! HTTP/1.1 and HTTP/2.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -426,7 +425,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
 
                 // While a request body is still arriving, hyper may keep the connection open to read it.
                 let is_last = wants_close && !must_close && !is_upgrade;
-                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, timeouts.clone(), is_last)))
+                Ok::<_, !>(response.map(|body| TrackedBody::new(body, timeouts.clone(), is_last)))
             }
         })
     };

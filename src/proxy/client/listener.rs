@@ -321,7 +321,7 @@ mod tests {
         client.write_all(b"GET /v1 HTTP/1.1\r\nhost: api.test\r\n\r\n").await.expect("written");
         clients.try_send(server).expect("there is room");
         // when the listener drains, with plenty of time
-        assert_eq!(listener.drain(Duration::from_secs(3600)).await, 0);
+        assert_eq!(listener.drain(Duration::from_hours(1)).await, 0);
         // then the client gets its response, and new connections are refused
         let mut response = String::new();
         client.read_to_string(&mut response).await.expect("a response, then EOF");

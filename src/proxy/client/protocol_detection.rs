@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     const HEAD: Duration = Duration::from_secs(5);
-    const IDLE: Duration = Duration::from_secs(60);
+    const IDLE: Duration = Duration::from_mins(1);
 
     fn open(stream: DuplexStream) -> ProtocolDetector<DuplexStream> {
         ProtocolDetector::new(ReadAhead::new(stream, Bytes::new()), ExpectedProtocol::Either, HEAD, IDLE)

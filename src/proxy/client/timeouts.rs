@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     const HEAD: Duration = Duration::from_secs(5);
-    const IDLE: Duration = Duration::from_secs(60);
+    const IDLE: Duration = Duration::from_mins(1);
 
     #[tokio::test(start_paused = true)]
     async fn the_head_timeout_runs_from_the_first_byte_until_the_head_is_complete() {

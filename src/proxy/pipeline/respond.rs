@@ -128,7 +128,7 @@ fn add_response_values(exchange: &mut Exchange, response: &Response<ResponseBody
     };
 
     let values = expressions.response_values(&request, response.status(), response.headers())?;
-    let known = exchange.variables.take().map(Arc::unwrap_or_clone).unwrap_or_default();
+    let known = exchange.variables.take().map_or_default(Arc::unwrap_or_clone);
     exchange.variables = Some(Arc::new(known.with_header_values(values)));
     Ok(())
 }

@@ -99,7 +99,7 @@ pub(crate) enum UpstreamAction {
 }
 
 pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nkeep-alive: timeout=5\r\n\r\nhi";
-const WEEK: Duration = Duration::from_secs(7 * 86_400);
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 struct TestNet {
     script: Script,
@@ -274,7 +274,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         body_rate_min: 100,
         linger_timeout: Duration::from_secs(20),
         linger_bytes_max: 1 << 20,
-        idle_timeout: Duration::from_secs(60),
+        idle_timeout: Duration::from_mins(1),
         drain_delay: Duration::ZERO,
         drain_timeout: Duration::from_secs(5),
         waiters_max: 10,

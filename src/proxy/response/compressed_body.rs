@@ -127,6 +127,7 @@ fn frame_of(output: std::io::Result<Vec<u8>>) -> Result<Frame<Bytes>, BodyError>
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::cell::Cell;
     use std::io::Read;
 
@@ -205,7 +206,7 @@ mod tests {
     #[test]
     fn a_truncated_source_truncates_the_compressed_stream() {
         let mut body = compressed(Coding::Gzip, stream::iter([data("one"), Err(BodyError::Broken)]));
-        assert!(matches!(body.frame().now_or_never(), Some(Some(Err(BodyError::Broken)))));
+        assert_matches!(body.frame().now_or_never(), Some(Some(Err(BodyError::Broken))));
         assert!(!body.is_end_stream());
     }
 }

@@ -85,7 +85,7 @@ impl<B: Body> CostReader<B> {
 
     fn complete(&mut self) {
         self.is_source_complete = true;
-        self.rest = self.meter.as_mut().map(|meter| meter.on_end()).unwrap_or_default();
+        self.rest = self.meter.as_mut().map_or_default(|meter| meter.on_end());
     }
 }
 

@@ -77,6 +77,6 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for SlotBoundBody<B>
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.shared.lock().source.as_ref().map(Body::size_hint).unwrap_or_default()
+        self.shared.lock().source.as_ref().map_or_default(Body::size_hint)
     }
 }

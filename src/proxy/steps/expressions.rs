@@ -217,7 +217,7 @@ impl Authenticated {
         };
 
         if expressions.has_template_values() {
-            let known = received.variables().map(|variables| Variables::clone(variables)).unwrap_or_default();
+            let known = received.variables().map_or_default(|variables| Variables::clone(variables));
             received.set_variables(known.with_values(&rule.route, template_values));
         }
         Ok(())

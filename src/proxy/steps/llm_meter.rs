@@ -224,8 +224,7 @@ impl Authenticated {
         let key = self.identity.as_deref().and_then(|identity| services.tenants.key_settings(identity));
 
         move || {
-            let tenant =
-                tenant.as_ref().map(|id| records.effective(&meter.configuration, id)).unwrap_or_default();
+            let tenant = tenant.as_ref().map_or_default(|id| records.effective(&meter.configuration, id));
             check(&meter, tenant.with_key(key.as_deref()))
         }
     }

@@ -80,7 +80,7 @@ impl Endpoints {
         views: Option<&Views>,
         previous: Option<&Self>,
     ) -> Self {
-        let previous_addresses = previous.map(|previous| previous.addresses.load_full()).unwrap_or_default();
+        let previous_addresses = previous.map_or_default(|previous| previous.addresses.load_full());
         let has_same_check =
             previous.is_some_and(|previous| previous.upstream.health_check == upstream.health_check);
         let has_check = upstream.health_check.is_some();

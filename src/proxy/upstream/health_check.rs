@@ -83,7 +83,7 @@ async fn body_prefix(response: Response<impl Body<Data = Bytes> + Unpin>) -> Vec
     while let Some(Ok(frame)) = body.frame().await
         && body_prefix.len() < BODY_BYTES_MAX
     {
-        body_prefix.extend_from_slice(frame.data_ref().map(Bytes::as_ref).unwrap_or_default());
+        body_prefix.extend_from_slice(frame.data_ref().map_or_default(Bytes::as_ref));
     }
     body_prefix
 }

@@ -15,7 +15,7 @@ use state::key::limit_id;
 /// When to retry if other requests hold the quota, or the ledger is unreachable.
 const RETRY_SOON: Duration = Duration::from_secs(1);
 /// When to retry if the ledger has no room for another account.
-const RETRY_KEYS_FULL: Duration = Duration::from_secs(60);
+const RETRY_KEYS_FULL: Duration = Duration::from_mins(1);
 /// Only the return of the quorum or a new period helps.
 const RETRY_LOCAL_SHARE_SPENT: Duration = Duration::from_secs(10);
 

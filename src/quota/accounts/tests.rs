@@ -146,7 +146,7 @@ async fn a_known_key_is_admitted_and_settled_while_the_holder_is_locked() {
         sender.send(status.remaining)
     });
 
-    assert_eq!(remaining.recv_timeout(Duration::from_secs(60)), Ok(999_998));
+    assert_eq!(remaining.recv_timeout(Duration::from_mins(1)), Ok(999_998));
 }
 
 /// Sends requests until a quota is exhausted, and voids every seventh. Returns how many were admitted.

@@ -20,7 +20,7 @@ use crate::rule::QuotaRule;
 const SILENCE_IN_OUTAGE: Duration = Duration::from_millis(200);
 /// A probe can succeed just after the ledger became silent, so the outage can begin this much later.
 const DETECTION_LAG: Duration = Duration::from_millis(250);
-const FILLS_ANY_SHARE: Duration = Duration::from_secs(366 * 86_400);
+const FILLS_ANY_SHARE: Duration = Duration::from_hours(366 * 24);
 
 /// What the local shares held when a process stopped. This is also the layout on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

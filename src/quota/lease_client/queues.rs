@@ -406,8 +406,7 @@ impl LeaseClient {
 
         let queue: Vec<WaiterId> = state.queue.iter().copied().collect();
         for id in queue {
-            let indexes =
-                self.waiters.by_id.get(&id).map(|waiter| waiter.lacking.to_vec()).unwrap_or_default();
+            let indexes = self.waiters.by_id.get(&id).map_or_default(|waiter| waiter.lacking.to_vec());
             self.resolve(id, Verdict::Undecided { indexes, retry_after: None }, now);
         }
     }

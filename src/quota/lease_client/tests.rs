@@ -1,5 +1,6 @@
 //! The real lease client against a perfect leader, over a network that loses, delays and duplicates messages.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -185,7 +186,7 @@ fn a_request_that_arrives_after_a_rejection_is_rejected_and_not_undecided() {
     bench.verdicts.clear();
     let late = bench.admit(std::slice::from_ref(&one));
     // then it is rejected as well, at once
-    assert!(matches!(bench.verdicts[..], [(id, Verdict::Over(_))] if id == late), "{:?}", bench.verdicts);
+    assert_matches!(bench.verdicts[..], [(id, Verdict::Over(_))] if id == late);
 }
 
 #[test]
@@ -237,10 +238,7 @@ fn a_request_whose_other_key_was_rejected_meanwhile_is_rejected_at_once() {
     bench.collect();
     // then the others are rejected now, because no batch is sent before they would time out
     let verdicts: Vec<_> = bench.verdicts.iter().map(|(id, verdict)| (*id, verdict)).collect();
-    assert!(
-        matches!(verdicts[..], [(_, Verdict::Ready(..)), (_, Verdict::Over(_)), (_, Verdict::Over(_))]),
-        "{verdicts:?}"
-    );
+    assert_matches!(verdicts[..], [(_, Verdict::Ready(..)), (_, Verdict::Over(_)), (_, Verdict::Over(_))]);
     assert_eq!(verdicts.iter().map(|(id, _)| *id).collect::<Vec<_>>(), ids);
 }
 
@@ -271,7 +269,7 @@ fn without_any_leader_a_wait_ends_undecided() {
     // when the longest failover has passed
     bench.pass(2_500 * MS);
     // then the request is undecided, not rejected
-    assert!(matches!(bench.verdicts[..], [(_, Verdict::Undecided { .. })]), "{:?}", bench.verdicts);
+    assert_matches!(bench.verdicts[..], [(_, Verdict::Undecided { .. })]);
 }
 
 #[test]
@@ -375,7 +373,7 @@ fn requests_beyond_the_waiter_cap_are_rejected() {
     // when one more comes
     bench.admit(&[one]);
     // then it is rejected at once
-    assert!(matches!(bench.verdicts[..], [(_, Verdict::Overloaded)]));
+    assert_matches!(bench.verdicts[..], [(_, Verdict::Overloaded)]);
 }
 
 /// What the network does with a batch.

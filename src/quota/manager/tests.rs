@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -166,7 +167,7 @@ async fn a_reported_cost_takes_the_bucket_and_at_most_one_burst_of_its_refill() 
     fixture.quota_manager.report(None, &Charge { cost: 1_000, ..charge() });
 
     tokio::time::sleep(Duration::from_secs(150)).await;
-    assert!(matches!(fixture.quota_manager.admit(&[charge()]).await, Err(QuotaError::Exceeded { .. })));
+    assert_matches!(fixture.quota_manager.admit(&[charge()]).await, Err(QuotaError::Exceeded { .. }));
     tokio::time::sleep(Duration::from_secs(100)).await;
     fixture.quota_manager.admit(&[charge()]).await.expect("the debt is paid");
 }
@@ -186,10 +187,8 @@ async fn the_burst_is_admitted_and_not_one_more() {
     // and another one is rejected at once, without a batch
     let asked = fixture.ledger.asked.load(SeqCst);
     let again = fixture.quota_manager.admit(&charges).await;
-    assert!(matches!(
-        again,
-        Err(QuotaError::Exceeded { retry_after, .. }) if retry_after <= Duration::from_secs(1)
-    ));
+    assert_matches!(again,
+        Err(QuotaError::Exceeded { retry_after, .. }) if retry_after <= Duration::from_secs(1));
     assert_eq!(fixture.ledger.asked.load(SeqCst), asked);
     // and the counters agree
     let stats = fixture.quota_manager.stats().quotas[&charges[0].quota.name];
@@ -259,7 +258,7 @@ async fn a_silent_ledger_leaves_requests_undecided() {
     // when a request comes
     let result = fixture.quota_manager.admit(&[charge()]).await;
     // then it is undecided
-    assert!(matches!(result, Err(QuotaError::Undecided { quotas, .. }) if quotas.len() == 1));
+    assert_matches!(result, Err(QuotaError::Undecided { quotas, .. }) if quotas.len() == 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -320,7 +319,7 @@ async fn cancelled_requests_hold_their_permits_until_the_actor_has_seen_them() {
     }
     // then the mailbox takes no more
     let rejected = fixture.quota_manager.admit(&charges).now_or_never();
-    assert!(matches!(rejected, Some(Err(QuotaError::Overloaded))), "{rejected:?}");
+    assert_matches!(rejected, Some(Err(QuotaError::Overloaded)));
     // and once the quota manager has seen them, their tokens are free again
     tokio::time::sleep(Duration::from_secs(2)).await;
     fixture.quota_manager.admit(&charges).await.expect("the three tokens are unspent");
@@ -356,7 +355,7 @@ async fn the_wait_is_bounded_however_late_the_actor_is() {
         fixture.quota_manager.shared.actor.store(Some(Arc::new(slow)));
         let started = Instant::now();
         let result = fixture.quota_manager.admit(&[charge()]).await;
-        assert!(matches!(result, Err(QuotaError::Undecided { .. })), "{result:?}");
+        assert_matches!(result, Err(QuotaError::Undecided { .. }));
         assert!(started.elapsed() <= Duration::from_secs(3), "{:?}", started.elapsed());
     }
 }
@@ -376,7 +375,7 @@ async fn waiting_requests_are_undecided_as_soon_as_the_actor_dies() {
     fixture.quota_manager.start(fixture.supervisor.get_cell()).await.expect("the actor restarts");
     // then the request is undecided at once
     let result = waiting.await.expect("no panic");
-    assert!(matches!(result, Err(QuotaError::Undecided { .. })), "{result:?}");
+    assert_matches!(result, Err(QuotaError::Undecided { .. }));
     assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());
 }
 
@@ -415,7 +414,7 @@ async fn one_tenant_cannot_take_all_keys_of_a_node() {
         "old keys work"
     );
     // Idle keys are released, and with them the share.
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
     assert_eq!(fixture.quota_manager.key_usage(), capacity::Usage::undivided(0, 64));
 }
 

@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: usize = 3;
 const ACTOR_LATE_MAX: Duration = Duration::from_millis(500);
 /// Bounds of `Retry-After` when there is no room for a key.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 
 /// Tokens that are reserved for a request on all its keys. Commit or drop it without waiting in between.
 ///

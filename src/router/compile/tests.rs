@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -220,11 +221,11 @@ fn an_unusable_route_fails_closed() {
 
         // then the public route does not get its requests, and still serves its own
         assert_eq!(published.problems.iter().map(|it| &*it.path).collect::<Vec<_>>(), ["routes[0]"]);
-        assert!(matches!(find(&published).access, AccessRule::Closed));
+        assert_matches!(find(&published).access, AccessRule::Closed);
         let none = HeaderMap::new();
         let request = MatchInput { path: "/other", ..request(&none) };
         let other = published.table.find(&request, |_| false).expect("the public route");
-        assert!(matches!(other.access, AccessRule::Public));
+        assert_matches!(other.access, AccessRule::Public);
     }
 }
 
@@ -283,9 +284,7 @@ fn a_split_by_tenant_requires_a_tenant_claim() {
     let rule = find(&published);
     let names: Vec<&str> = rule.upstreams.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(names, ["echo", "other"]);
-    assert!(
-        matches!(&rule.access, AccessRule::Credential(token) if token.needs_tenant && !token.needs_client)
-    );
+    assert_matches!(&rule.access, AccessRule::Credential(token) if token.needs_tenant && !token.needs_client);
 
     // and invalid actions, which a node of another version may have accepted, are reported
     for (action, access, words) in [

@@ -71,7 +71,7 @@ impl Fixture {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), looked).await.expect("seen within a minute");
+        tokio::time::timeout(Duration::from_mins(1), looked).await.expect("seen within a minute");
     }
 
     fn reported(&self) -> Serving {

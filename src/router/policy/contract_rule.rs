@@ -177,7 +177,7 @@ impl ContractRule {
         };
 
         let policy = |access| SecurityPolicy::new(&served.compiled.schemes, access, &settings.schemes);
-        let security = route.access.credentials().map(policy).unwrap_or_default();
+        let security = route.access.credentials().map_or_default(policy);
 
         // A header that the route removes and then adds has none of the client's values.
         let edits = &route.headers.request;

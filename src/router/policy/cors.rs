@@ -138,7 +138,7 @@ mod tests {
             methods: Vec::new(),
             headers: Vec::new(),
             expose: vec!["x-total".into()],
-            max_age: std::time::Duration::from_secs(600),
+            max_age: std::time::Duration::from_mins(10),
         }
     }
 

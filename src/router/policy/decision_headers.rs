@@ -118,9 +118,7 @@ impl Source {
         let caller = &received.arrival().caller;
 
         match self {
-            Self::ForwardAuth(name) => {
-                auth.forward_auth.map(|headers| all(headers, name)).unwrap_or_default()
-            }
+            Self::ForwardAuth(name) => auth.forward_auth.map_or_default(|headers| all(headers, name)),
             Self::Identity(name) => {
                 let mut headers = HeaderMap::new();
                 identity_headers.apply(&mut headers, auth.identity);

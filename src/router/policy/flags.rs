@@ -94,7 +94,7 @@ mod tests {
         let address = IpAddr::from(address);
         let request = MatchInput::get("h", "/", &map, address);
         let value = rule.on(&request, identity.as_ref());
-        value.map(|value| value.to_str().expect("text").to_owned()).unwrap_or_default()
+        value.map_or_default(|value| value.to_str().expect("text").to_owned())
     }
 
     /// For which tenants each of the flags is on.

@@ -240,7 +240,7 @@ impl ForwardAuthRule {
         headers.remove(header::HOST);
 
         let method = if received.preflight().is_some() { &Method::OPTIONS } else { received.method() };
-        let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+        let query = query.map_or_default(|query| format!("?{query}"));
         let sent_path = received.sent_path();
         let values = [
             (METHOD, Some(method.as_str().to_owned())),
@@ -334,7 +334,7 @@ impl ForwardAuthRule {
         let method = head.headers.remove(METHOD);
         let method = method.as_ref().and_then(|method| method.to_str().ok()).unwrap_or_default();
         let target = head.headers.remove(TARGET);
-        let target = target.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
+        let target = target.as_ref().map_or_default(HeaderValue::as_bytes);
         if let Some(protocol) = head.headers.remove(UPGRADE) {
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
             head.headers.insert(header::UPGRADE, protocol);
@@ -355,7 +355,7 @@ impl ForwardAuthRule {
     /// Repeats the `X-Forwarded-*` headers under the names that services for nginx read.
     fn describe_original_request(&self, headers: &mut HeaderMap, received: &Received) {
         let [method, host, target] = [METHOD, FORWARDED_HOST, TARGET]
-            .map(|name| headers.get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default());
+            .map(|name| headers.get(name).map_or_default(|it| it.as_bytes().to_vec()));
         let url = [received.scheme().as_str().as_bytes(), b"://", &host, &target].concat();
         // After a login, the browser returns to the URL that it has requested.
         let configured =

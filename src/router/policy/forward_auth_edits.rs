@@ -37,8 +37,7 @@ impl ForwardAuthEdits {
     pub(crate) fn compile(route: &Route) -> Result<Self, RouteError> {
         // The service gets no lookalike names, so `x_org` is edited as `x-org`.
         let plain = |name: &str| lookalike_of(name).unwrap_or_else(|| name.to_owned());
-        let locations =
-            route.access.credentials().map(|access| access.credential_locations()).unwrap_or_default();
+        let locations = route.access.credentials().map_or_default(|access| access.credential_locations());
         let request = &route.headers.request;
         let set = request.set.iter().map(|(name, value)| (name, value, true));
         let added = request.add.iter().map(|(name, value)| {

@@ -109,8 +109,8 @@ pub(crate) fn admits_excluded(
         return false;
     }
 
-    let allow = lists.map(|it| it.allow.as_slice()).unwrap_or_default();
-    let deny = lists.map(|it| it.deny.as_slice()).unwrap_or_default();
+    let allow = lists.map_or_default(|it| it.allow.as_slice());
+    let deny = lists.map_or_default(|it| it.deny.as_slice());
     let all = [sources, allow, deny, other.allow.as_slice(), other.deny.as_slice()];
     let [sources, allow, deny, other_allow, other_deny] = all.map(Networks::new);
 

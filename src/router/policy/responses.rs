@@ -97,7 +97,7 @@ pub struct ErrorBody {
 impl ErrorBody {
     fn compile(error: &ErrorResponse) -> Result<Self, RouteError> {
         let named = |name: &String| {
-            let slug = name.strip_prefix("urn:quorumgate:problem:").unwrap_or(name);
+            let slug = name.trim_prefix("urn:quorumgate:problem:");
             let problem = ProblemType::ALL.iter().copied().find(|problem| problem.slug() == slug);
             problem.ok_or_else(|| RouteError::invalid("problem type", name))
         };

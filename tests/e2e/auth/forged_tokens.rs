@@ -1,6 +1,7 @@
 //! Known JWT attacks: forged and malformed tokens, algorithm confusion, and spoofed headers. Every node
 //! rejects them with the same message, and none reaches the upstream or a log.
 
+use std::assert_matches;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::hmac;
@@ -175,7 +176,7 @@ routes: [{{name: shop, match: {{path: /shop}}, upstream: echo, access: {{issuers
                 [("authorization", format!("Bearer {token}")), ("authorization", format!("Bearer {good}"))];
             let both = both.each_ref().map(|(name, value)| (*name, value.as_str()));
             let answer = request(cluster.nodes[node].http, "GET", "/shop", &both, "").expect("the node runs");
-            assert!(matches!(answer.status, 400 | 401), "{name} and a good one: {answer:?}");
+            assert_matches!(answer.status, 400 | 401, "{name} and a good one: {answer:?}");
         }
     }
 

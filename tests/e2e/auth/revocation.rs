@@ -3,6 +3,7 @@
 
 mod coverage;
 
+use std::assert_matches;
 use std::fs::File;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -141,7 +142,7 @@ fn token_with_id(cluster: &Cluster, id: &str) -> String {
         client: "developer",
         scopes: &[],
         claims: &[("jti".to_owned(), vec![id.to_owned()])].into(),
-        lifetime: Duration::from_secs(3_600),
+        lifetime: Duration::from_hours(1),
     };
     mint(&secret, &grant, gateway_io::os::real().clock.wall()).expect("the secret is long enough")
 }
@@ -228,7 +229,7 @@ fn revoke() {
     let (code, _, output) = command(&cluster, (still + 1) % 3, &["revoke", "--issuer", "dev"]);
     cluster.signal(still, rustix::process::Signal::CONT);
     let answer = cluster.get(still, "/shop", Some(&token));
-    assert!(matches!(answer.status, 401 | 503), "the node that stood still answers {answer:?}");
+    assert_matches!(answer.status, 401 | 503, "the node that stood still answers {answer:?}");
     let name = &cluster.nodes[still].name;
     assert!(code == Some(1) && output.contains(&format!("{name} has not confirmed it")), "{code:?} {output}");
 }

@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair};
 
 use crate::support::{self, *};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// Both ends of a connection verify each other's certificate again within this time.
 const REVERIFIED_WITHIN: Duration = Duration::from_secs(40);
 

@@ -29,7 +29,7 @@ fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);
-        let most = 100 + support::refilled(full, Duration::from_secs(60));
+        let most = 100 + support::refilled(full, Duration::from_mins(1));
         support::assert_admitted(spent + left, 100..=most);
 
         // and no step of the shutdown timed out

@@ -428,7 +428,7 @@ fn a_leaving_member_returns_unspent_tokens_and_finishes_its_requests() {
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);
-        let most = 100 + support::refilled(full, Duration::from_secs(60));
+        let most = 100 + support::refilled(full, Duration::from_mins(1));
         support::assert_admitted(spent + left, 100..=most);
     });
 }

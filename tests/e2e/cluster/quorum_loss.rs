@@ -181,7 +181,7 @@ impl Outage {
     /// Prints the survivor's responses by phase and route.
     fn print(&self) {
         let at = |ms: u64| self.lost + Duration::from_millis(ms);
-        let far = Duration::from_secs(3600);
+        let far = Duration::from_hours(1);
         let phases = [
             ("before the loss", self.lost - far, self.lost),
             ("0 to 2.5 s: leases last", self.lost, at(2500)),

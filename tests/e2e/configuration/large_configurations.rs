@@ -64,7 +64,7 @@ fn route_changes_neither_take_leased_tokens_nor_refill_a_bucket() {
 
         // then the tenant gets exactly its burst
         let total = spent + 40 + cluster.rest_of_stock(0, &token);
-        let refilled = support::refilled(start, std::time::Duration::from_secs(60));
+        let refilled = support::refilled(start, std::time::Duration::from_mins(1));
         support::assert_admitted(total, 100..=100 + refilled);
     });
 }

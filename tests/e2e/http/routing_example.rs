@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::support::{Behavior, Cluster, Response, Upstream, quorumgate, request, until_decided, wait_until};
 
 /// How long the mirror may be silent.
-const SILENT: Duration = Duration::from_secs(60);
+const SILENT: Duration = Duration::from_mins(1);
 
 /// The example's upstreams, except the first, which the test cluster provides.
 struct Upstreams {

@@ -1,5 +1,6 @@
 //! Only the proxies and load balancers listed in the node file can set the client address.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
@@ -111,5 +112,5 @@ routes:
     cluster.wait_for_log(0, "`headers.request.set`");
     let log = cluster.log(0);
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("headers [script_name]")).collect();
-    assert!(matches!(warnings[..], [line] if line.contains("wiki")), "{log}");
+    assert_matches!(warnings[..], [line] if line.contains("wiki"), "{log}");
 }

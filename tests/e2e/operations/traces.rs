@@ -12,7 +12,7 @@ const CLIENT: &str = "b1e2d3c4f5a69781";
 fn spans(collector: &Upstream) -> Vec<Value> {
     let messages = collector.requests();
     let spans = |message: &String| {
-        let body = message.split_once("\r\n\r\n").map(|(_, body)| body).unwrap_or_default();
+        let body = message.split_once("\r\n\r\n").map_or_default(|(_, body)| body);
         let message: Value = serde_json::from_str(body).expect("JSON");
         message["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().cloned().expect("a list")
     };

@@ -34,7 +34,7 @@ fn from(address: Ipv4Addr, to: SocketAddr, path: &str, token: Option<&str>) -> s
     socket.connect_timeout(&to.into(), Duration::from_secs(20))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     let mut stream = TcpStream::from(socket);
-    let token = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
+    let token = token.map_or_default(|token| format!("authorization: Bearer {token}\r\n"));
     write!(stream, "GET {path} HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n{token}\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -92,7 +92,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                         let status = if thread % 2 == 0 {
                             from(Ipv4Addr::new(127, 1 + b, c, 1 + d % 250), to, "/open/1", None)
                         } else {
-                            let (client, lifetime) = (format!("client-{number}"), Duration::from_secs(600));
+                            let (client, lifetime) = (format!("client-{number}"), Duration::from_mins(10));
                             let (kid, issuer, audience, tenant) =
                                 ("dev", "quorumgate-dev", "quorumgate", "acme");
                             let (scopes, claims) = (&[], &BTreeMap::new());

@@ -12,7 +12,7 @@ routes:
   - {name: hourly, match: {path: /hourly}, respond: {status: 200}, access: public, quotas: [hourly]}
   - {name: probe, match: {path: /probe}, respond: {status: 200}, access: public, quotas: [probe]}
 ";
-const TOKEN_EVERY: Duration = Duration::from_secs(60);
+const TOKEN_EVERY: Duration = Duration::from_mins(1);
 
 /// A quota has no series before its first request.
 fn waits(cluster: &Cluster, node: usize, quota: &str) -> u64 {

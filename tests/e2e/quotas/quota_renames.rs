@@ -4,8 +4,8 @@ use crate::support::{Cluster, assert_fails, ok};
 
 /// The quotas `credit-NAME` and `rate-NAME`.
 fn gateway(name: &str, renamed_from: Option<&str>) -> String {
-    let [credit, rate] = ["credit", "rate"]
-        .map(|it| renamed_from.map(|old| format!(", renamed_from: {it}-{old}")).unwrap_or_default());
+    let [credit, rate] =
+        ["credit", "rate"].map(|it| renamed_from.map_or_default(|old| format!(", renamed_from: {it}-{old}")));
     format!(
         "# A comment.
 upstreams: {{echo: {{endpoints: \"http://@UPSTREAM@\"}}}}

@@ -52,7 +52,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Case> {
     for (number, line) in text.lines().enumerate() {
         let place = format!("{topic}:{}", number + 1);
         let (sign, rest) = line.split_at(line.len().min(1));
-        let rest = rest.strip_prefix(' ').unwrap_or(rest);
+        let rest = rest.trim_prefix(' ');
 
         if sign == "=" {
             let name = format!("{topic}: {}", rest.trim_start_matches("= "));

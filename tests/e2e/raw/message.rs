@@ -1,5 +1,7 @@
 //! A maximally strict request parser: anything ambiguous is invalid.
 
+use std::assert_matches;
+
 /// One parsed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
@@ -158,7 +160,7 @@ fn the_strict_reader_takes_what_is_plain_and_nothing_else() {
     let Reading::Whole(message, used) = read(plain) else { panic!("it is a message") };
     assert_eq!((message.body.as_slice(), used), (&b"hello"[..], plain.len() - 3));
     for part in [&plain[..20], &plain[..used - 1], &plain[..used - 8]] {
-        assert!(matches!(read(part), Reading::Part(_)));
+        assert_matches!(read(part), Reading::Part(_));
     }
     for odd in [
         "GET /a HTTP/1.1\r\nhost: a\nx: y\r\n\r\n",
@@ -169,6 +171,6 @@ fn the_strict_reader_takes_what_is_plain_and_nothing_else() {
         "GET /a HTTP/1.1\r\nhost: a\r\n x: y\r\n\r\n",
         "GET /a HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n5;a\r\nhello\r\n0\r\n\r\n",
     ] {
-        assert!(matches!(read(odd.as_bytes()), Reading::Odd(_)), "{odd:?}");
+        assert_matches!(read(odd.as_bytes()), Reading::Odd(_));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::message::{self, Message, Reading};
 
 /// Longer than a node keeps a stalled message, even on a machine that pauses.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What happened, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]

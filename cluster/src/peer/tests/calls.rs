@@ -1,5 +1,6 @@
 //! RPCs between nodes of one cluster.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,7 +155,7 @@ async fn rpcs_to_an_old_and_a_new_raft_id_do_not_interfere() {
         ways.push(peers.call(&now, Lane::Raft, 77, Bytes::new(), SOON).await.expect("a response"));
         let error =
             peers.call(&before, Lane::Raft, 0, Bytes::new(), SOON).await.expect_err("not n2 as it is");
-        assert!(matches!(error, CallError::Refused(_)), "{error}");
+        assert_matches!(error, CallError::Refused(_), "{error}");
     }
     // then all RPCs to the current ID use one connection, in order
     assert!(ways.iter().all(|way| *way == ways[0]), "{ways:?}");
@@ -170,7 +171,7 @@ async fn a_restarted_node_is_called_again() {
     drop(listener);
     tokio::time::sleep(Duration::from_millis(20)).await;
     let gone = peers.call(&to, Lane::Raft, 0, Bytes::new(), SOON).await.expect_err("gone");
-    assert!(matches!(gone, CallError::Unreachable(_)), "{gone:?}");
+    assert_matches!(gone, CallError::Unreachable(_));
     // and restarts at another address
     let (_listener, to) = n2(plaintext());
     // then calls reach it

@@ -1,5 +1,6 @@
 //! RPCs relayed through another member.
 
+use std::assert_matches;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -112,7 +113,7 @@ async fn a_relay_cannot_impersonate_the_target() {
     for _ in 0..10 {
         // then no RPC succeeds
         let error = peers.call(&to, Lane::Raft, 0, Bytes::new(), SOON).await.expect_err("not n2");
-        assert!(matches!(error, CallError::Unreachable(_)), "{error:?}");
+        assert_matches!(error, CallError::Unreachable(_));
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }

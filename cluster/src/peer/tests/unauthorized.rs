@@ -1,5 +1,6 @@
 //! Unauthorized and misbehaving peers are rejected with a reason, and do not affect others.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -160,9 +161,9 @@ async fn plaintext_is_limited_to_loopback() {
     let plain = Tls::plaintext(loopback, "[::1]:1").expect("loopback");
     let stream = || Box::new(duplex(1).0);
     let out = plain.connect(stream(), "10.0.0.7", &name("n2")).await;
-    assert!(matches!(out, Err(TlsError::NotLoopback { found }) if found == "10.0.0.7"));
+    assert_matches!(out, Err(TlsError::NotLoopback { found }) if found == "10.0.0.7");
     let into = plain.accept(stream(), ([10, 0, 0, 7], 5).into()).await;
-    assert!(matches!(into, Err(TlsError::NotLoopback { found }) if found == "10.0.0.7:5"));
+    assert_matches!(into, Err(TlsError::NotLoopback { found }) if found == "10.0.0.7:5");
 }
 
 fn wire() -> (DuplexStream, Wire) {
@@ -198,7 +199,7 @@ async fn a_partial_frame_times_out() {
     assert!(wire.check(Instant::now(), Some(wire.received_at()), SOON).is_ok(), "not yet");
     let later = Instant::now() + FRAME_TIMEOUT;
     // then the connection is closed
-    assert!(matches!(wire.check(later, Some(wire.received_at()), SOON), Err(WireError::StuckInFrame)));
+    assert_matches!(wire.check(later, Some(wire.received_at()), SOON), Err(WireError::StuckInFrame));
     // and completing the frame in time would have succeeded
     peer.write_all(&frame[9..]).await.expect("room");
     assert_eq!(wire.next().await.expect("whole"), Frame::Hello(Bytes::from_static(b"half")));
@@ -216,7 +217,7 @@ async fn a_peer_that_does_not_read_times_out_with_bounded_memory() {
     // when that persists
     let later = Instant::now() + WRITE_STALL_MAX;
     // then the connection is closed
-    assert!(matches!(wire.check(later, Some(wire.received_at()), SOON), Err(WireError::NotReading)));
+    assert_matches!(wire.check(later, Some(wire.received_at()), SOON), Err(WireError::NotReading));
 }
 
 #[tokio::test(start_paused = true)]

@@ -494,7 +494,7 @@ async fn the_sender_reports_progress_during_a_transfer() {
         snapshot: SnapshotData::Stored(File(Arc::new(InMemory(file)))),
     };
     let never = std::future::pending::<ReplicationClosed>();
-    let option = RPCOption::new(std::time::Duration::from_secs(60));
+    let option = RPCOption::new(std::time::Duration::from_mins(1));
     client.full_snapshot(Vote::new_committed(1, 1), snapshot, never, option).await.expect("it is taken");
 
     // then the sender reported the acknowledged bytes during each chunk

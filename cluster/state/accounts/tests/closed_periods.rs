@@ -1,5 +1,7 @@
 //! Periods that an operator ends early.
 
+use std::assert_matches;
+
 use super::*;
 use crate::tenants::{ScheduledChange, TenantsError};
 
@@ -96,7 +98,7 @@ fn an_equal_request_without_an_id_is_a_repetition_for_an_hour() {
 fn a_rejected_closure_changes_neither_the_period_nor_the_settings() {
     let mut ledger = selling(MONTHLY);
     let stale = TenantUpdate { expected: Some("other".into()), ..update("plan: pro") };
-    assert!(matches!(ledger.close(None, "q", "acme", Some(stale)), Err(TenantsError::Stale(_))));
+    assert_matches!(ledger.close(None, "q", "acme", Some(stale)), Err(TenantsError::Stale(_)));
 
     (0..10).for_each(|id| close(&mut ledger, &id.to_string(), "plan: free"));
     assert_eq!(ledger.close(None, "q", "acme", Some(update("plan: pro"))), Err(CloseError::TooOften.into()));

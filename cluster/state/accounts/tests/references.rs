@@ -1,5 +1,6 @@
 //! Terms that are resolved on lookup.
 
+use std::assert_matches;
 use std::cell::Cell;
 
 use config::amount::Amount;
@@ -44,7 +45,7 @@ impl Ledger {
 
     fn change_keys(&mut self, change: KeyringChange) {
         let outcome = self.apply(&Command::Keyring(change));
-        assert!(matches!(outcome, Outcome::Keyring(Ok(_))), "{outcome:?}");
+        assert_matches!(outcome, Outcome::Keyring(Ok(_)));
     }
 
     /// The key of a tenant's API key in an active quota.

@@ -50,7 +50,7 @@ impl Survivor {
 
     fn cut_off_for(&mut self, seconds: u64, rate_limits: RateLimits) {
         self.now = self.now.plus(Duration::from_secs(seconds));
-        let grace = Duration::from_secs(86_400);
+        let grace = Duration::from_hours(24);
         let outage = Outage {
             age: Some(Duration::from_nanos(self.now.0)),
             is_leaderless: true,

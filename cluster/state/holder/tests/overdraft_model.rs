@@ -460,7 +460,7 @@ fn only_one_request_overdraws_an_account() {
 
 #[test]
 fn only_one_queued_request_overdraws_an_account() {
-    check(Scenario { wait: Some(Duration::from_secs(600)), ..TWO_NODES });
+    check(Scenario { wait: Some(Duration::from_mins(10)), ..TWO_NODES });
 }
 
 #[test]
@@ -491,7 +491,7 @@ fn pledged_credit_does_not_also_pay_for_an_exhausted_quota() {
 #[test]
 fn a_quota_and_its_credit_are_overdrawn_by_one_queued_request() {
     let requests = &[(0, 50), (0, 30), (0, 30)];
-    check(Scenario { has_overdraft: true, wait: Some(Duration::from_secs(600)), requests, ..WITH_CREDIT });
+    check(Scenario { has_overdraft: true, wait: Some(Duration::from_mins(10)), requests, ..WITH_CREDIT });
 }
 
 #[test]
@@ -514,7 +514,7 @@ fn prefetched_credit_is_spent_once_and_at_any_node() {
 
 #[test]
 fn prefetched_credit_is_recalled_for_a_pledge() {
-    for wait in [None, Some(Duration::from_secs(600))] {
+    for wait in [None, Some(Duration::from_mins(10))] {
         check(Scenario { limit: 20, wait, requests: &[(1, 531), (0, 2)], ..PREFETCHED });
     }
 }

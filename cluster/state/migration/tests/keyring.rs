@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::ids::TenantId;
 
 use crate::PROTOCOL_MIN;
@@ -34,14 +36,14 @@ fn protocol_10_has_room_for_100_000_api_keys_and_protocol_3_has_no_shares() {
         assert_eq!(apply(&mut keyring, 4, &create(number, Some("greedy"))), Ok(()));
     }
     let one_more = create(50_000, Some("greedy"));
-    assert!(matches!(apply(&mut keyring, 4, &one_more), Err(KeyringError::KeyShareFull { .. })));
+    assert_matches!(apply(&mut keyring, 4, &one_more), Err(KeyringError::KeyShareFull { .. }));
     assert_eq!(apply(&mut keyring, 3, &one_more), Ok(()));
 
     for number in 50_001..100_000 {
         assert_eq!(apply(&mut keyring, 10, &create(number, None)), Ok(()));
     }
     let one_more = create(100_000, None);
-    assert!(matches!(apply(&mut keyring, 10, &one_more), Err(KeyringError::KeysFull { .. })));
+    assert_matches!(apply(&mut keyring, 10, &one_more), Err(KeyringError::KeysFull { .. }));
     let operator = ApiKey { tenant: None, scopes: vec!["role owner".to_owned()], ..key("operator.ann", 255) };
     assert_eq!(apply(&mut keyring, 10, &KeyringChange::Create(operator)), Ok(()));
     assert_eq!(apply(&mut keyring, PROTOCOL_MIN, &one_more), Ok(()));

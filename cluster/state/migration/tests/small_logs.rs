@@ -1,5 +1,6 @@
 //! Short logs whose result depends on one old rule.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
@@ -215,6 +216,6 @@ fn protocol_10_has_room_for_250_000_tenant_records() {
     }
 
     let one_more = TenantsChange::Set(vec![record(250_000)]);
-    assert!(matches!(tenants.apply(&one_more, entry(1, 10)), Err(TenantsError::Full { .. })));
+    assert_matches!(tenants.apply(&one_more, entry(1, 10)), Err(TenantsError::Full { .. }));
     assert_eq!(tenants.apply(&one_more, entry(1, 11)), Ok(()));
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::ids::TenantId;
 use world::testing::visitor;
 
@@ -295,7 +297,7 @@ fn a_visitor_that_fills_its_share_leaves_room_on_its_route_and_can_retry_from_an
 
     assert_eq!(send(5_000, 1), IdempotencyStatus::ShareFull);
     assert_eq!(send(5_000, 2), IdempotencyStatus::Claimed);
-    assert!(matches!(send(0, 3), IdempotencyStatus::Completed(StoredResponse { body: Some(_), .. })));
+    assert_matches!(send(0, 3), IdempotencyStatus::Completed(StoredResponse { body: Some(_), .. }));
 }
 
 #[test]

@@ -211,7 +211,7 @@ impl Keyring {
 
     pub(super) fn update_key(&mut self, name: &KeyName, update: &KeyUpdate) -> Result<(), KeyringError> {
         self.key(name).ok_or_else(|| KeyringError::Unknown(name.clone()))?;
-        let old = self.settings(name).map(|old| KeySettings::clone(old)).unwrap_or_default();
+        let old = self.settings(name).map_or_default(|old| KeySettings::clone(old));
         self.set_settings(name, update.applied_to(old)?);
         Ok(())
     }

@@ -156,7 +156,7 @@ impl Operator {
     }
 
     fn digest(&self) -> u64 {
-        let external = self.external.as_ref().map(ToString::to_string).unwrap_or_default();
+        let external = self.external.as_ref().map_or_default(ToString::to_string);
         let mut digester = Digester::new();
         digester.bytes(self.name.as_str().as_bytes()).bytes(self.role.as_str().as_bytes());
         digester.bytes(self.team.as_ref().map_or("", TeamName::as_str).as_bytes());
@@ -271,7 +271,7 @@ impl Keyring {
 
     /// The scopes that a provisioner may give to API keys. Empty for other roles.
     pub fn allowed_scopes(&self, name: &OperatorName) -> &[String] {
-        self.operators.scopes.get(&name.0).map(Vec::as_slice).unwrap_or_default()
+        self.operators.scopes.get(&name.0).map_or_default(Vec::as_slice)
     }
 
     pub(super) fn change_operators(&mut self, change: &OperatorChange) -> Result<(), KeyringError> {

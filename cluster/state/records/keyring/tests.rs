@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::ids::IssuerName;
 
 use super::*;
@@ -232,7 +234,7 @@ fn one_tenant_cannot_take_all_api_keys() {
     let half = KeyCapacity::MAX.0 / 2;
 
     assert_eq!(check(half - 1, Some(half as u64 - 1)), Ok(()));
-    assert!(matches!(check(half, Some(half as u64)), Err(KeyringError::KeyShareFull { .. })));
+    assert_matches!(check(half, Some(half as u64)), Err(KeyringError::KeyShareFull { .. }));
     assert_eq!(check(half, Some(0)), Ok(()));
     // Keys without a tenant may use the rest.
     assert_eq!(check(2 * half - 1, None), Ok(()));

@@ -1,5 +1,7 @@
 //! Non-voters: what the voters let them request, and how they come and go.
 
+use std::assert_matches;
+
 use config::node::NodeRole;
 use state::accounts::{AccountCommand, Adjustment, AdjustmentKind, Label};
 use state::keyring::KeyringChange;
@@ -45,7 +47,7 @@ async fn non_voters_join_during_an_operation_are_not_promoted_and_leave_when_the
     test_cluster.go(1 - leader).await;
     test_cluster.settle(&[FIVE[leader]]).await;
     let refused = test_cluster.at(leader).replace(&test_cluster.name(leader), &name("p1")).await;
-    assert!(matches!(&refused, Err(OperationError::Unsafe(why)) if why.contains("non-voter")), "{refused:?}");
+    assert_matches!(&refused, Err(OperationError::Unsafe(why)) if why.contains("non-voter"));
 
     // and one that stops takes its session with it, and starts again on its directory as a new member
     let old = test_cluster.at(first).view().raft_id;
@@ -103,7 +105,5 @@ async fn the_leader_rejects_everything_that_a_non_voter_does_not_need_to_serve_r
     test_cluster.stop(index).await;
     test_cluster.stop(0).await;
     Arc::make_mut(&mut test_cluster.nodes[0].file).cluster.role = NodeRole::NonVoter;
-    assert!(
-        matches!(refused(&test_cluster.nodes[0]).await, Fatal::Setup(why) if why.contains("belongs to voter"))
-    );
+    assert_matches!(refused(&test_cluster.nodes[0]).await, Fatal::Setup(why) if why.contains("belongs to voter"));
 }

@@ -2,6 +2,7 @@
 //! act only as itself, and only with plausible terms. A node that was down still accepts members that it has
 //! never met.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use quorumgate_cluster::peer::message::log::{EntryV1, LogIdV1, PayloadV1, VoteV1};
@@ -364,7 +365,7 @@ async fn a_disk_with_the_last_term_is_rejected_with_a_reason_and_can_be_recovere
     let open = Open::default();
     let start = Replica::start(over(world(node.dir.path()), open.clone()), node.file.clone()).await;
     let fatal = start.expect_err("it does not start");
-    assert!(matches!(&fatal, Fatal::Setup(why) if why.contains("cluster recover")), "{fatal}");
+    assert_matches!(&fatal, Fatal::Setup(why) if why.contains("cluster recover"), "{fatal}");
     assert_eq!(open.0.load(Ordering::SeqCst), 0, "the log is still open");
 
     // and after a recovery, the new cluster has a usable term

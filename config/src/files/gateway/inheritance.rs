@@ -175,7 +175,7 @@ pub(super) fn add_help(inherited: &Inherited, diagnostics: &mut [Diagnostic]) {
         let path = diagnostic.path.as_str();
         let mut ends = path.match_indices(['.', '[']).map(|(at, _)| at).chain([path.len()]);
         if let Some(key) = ends.find_map(|end| inherited.get(&path[..end])) {
-            let before = diagnostic.help.take().map(|help| help + "; ").unwrap_or_default();
+            let before = diagnostic.help.take().map_or_default(|help| help + "; ");
             diagnostic.help = Some(format!(
                 "{before}this comes from `route_defaults`, so give the route its own `{key}`, \
                  or `ignore_defaults: [{key}]`"

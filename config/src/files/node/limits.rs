@@ -38,7 +38,7 @@ section! {
         tls_handshake_timeout: Duration = timeout().or("10s"),
         /// How long a node that is shutting down keeps accepting connections while `/readyz` returns 503, so
         /// that load balancers can remove it.
-        drain_delay: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("5s"),
+        drain_delay: Duration = DurationIn(Duration::ZERO..=Duration::from_hours(1)).or("5s"),
         /// How long in-flight requests may take to finish after `drain_delay`.
         drain_timeout: Duration = timeout().or("30s"),
         /// Maximum requests waiting for quota tokens.

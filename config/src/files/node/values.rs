@@ -29,7 +29,7 @@ impl Kind for FilePath {
 
 pub(super) fn parse_socket(text: &str) -> Result<SocketAddr, Expected> {
     text.parse().map_err(|_| {
-        let help = match text.strip_prefix(':').unwrap_or(text).parse::<u16>() {
+        let help = match text.trim_prefix(':').parse::<u16>() {
             Ok(port) => Some(format!(
                 "write 0.0.0.0:{port} for all IPv4 interfaces, or 127.0.0.1:{port} for this machine only"
             )),

@@ -72,7 +72,7 @@ fn insertion(event: &Event<'_>, span: Span) -> Option<(usize, &'static str)> {
 
 /// Whether `word` is a hexadecimal, octal or binary integer of more than 64 bits.
 fn is_hash(word: &str) -> bool {
-    let unsigned = word.strip_prefix(['+', '-']).unwrap_or(word);
+    let unsigned = word.trim_prefix(['+', '-']);
     let (radix, digits) = match unsigned.split_at_checked(2) {
         Some(("0x", digits)) => (16, digits),
         Some(("0o", digits)) => (8, digits),
@@ -87,6 +87,8 @@ fn is_hash(word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use crate::yaml::{Value, read_all};
 
     fn value_of(written: &str) -> Value {
@@ -98,10 +100,10 @@ mod tests {
         for (written, expected) in
             [("!str true", "true"), ("&it !str ~", "~"), ("!binary aGk=", "hi"), ("!binary |\n  aGk=", "hi")]
         {
-            assert!(matches!(value_of(written), Value::Text(text) if text == expected), "{written}");
+            assert_matches!(value_of(written), Value::Text(text) if text == expected, "{written}");
         }
-        assert!(matches!(value_of("!int '5'"), Value::Integer(5)));
-        assert!(matches!(value_of("!bool \"true\""), Value::Bool(true)));
+        assert_matches!(value_of("!int '5'"), Value::Integer(5));
+        assert_matches!(value_of("!bool \"true\""), Value::Bool(true));
     }
 
     #[test]
@@ -123,7 +125,7 @@ mod tests {
             ("|-\n  !null 0x0123456789abcdef01", "!null 0x0123456789abcdef01"),
             ("!!str 0x0123456789abcdef01", "0x0123456789abcdef01"),
         ] {
-            assert!(matches!(value_of(written), Value::Text(text) if text == expected), "{written}");
+            assert_matches!(value_of(written), Value::Text(text) if text == expected, "{written}");
         }
     }
 }

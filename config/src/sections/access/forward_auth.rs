@@ -70,7 +70,7 @@ section! {
         /// How long an approval is cached for requests with the same client address, method, host, target and
         /// headers. Trace IDs and incidental headers such as `User-Agent` may differ. The service's `Vary` and
         /// `Cache-Control: no-store` are honored.
-        cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("0s"),
+        cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_hours(1)).or("0s"),
         /// Further headers for the key of `cache_for`, such as `user-agent`. For an issuer's `service`, they
         /// also count as credentials: a request with nothing in them or in `credential_from` is not cached.
         cache_by: Vec<String> = texts(text(parse_header_name), 16).or_empty("none"),

@@ -32,7 +32,7 @@ section! {
 
 impl StickyCookie {
     /// Browsers keep no cookie for longer.
-    pub const AGE_MAX: Duration = Duration::from_secs(400 * 86_400);
+    pub const AGE_MAX: Duration = Duration::from_hours(400 * 24);
 }
 
 /// Which cross-site requests carry a cookie.

@@ -30,7 +30,7 @@ const KEYS: [&str; 17] = [
 
 impl Upstream {
     /// The default `tunnel_idle_timeout` with `protocol: tcp`. The connections of a pool are quiet for long.
-    pub const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
+    pub const TCP_IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
     /// An upstream with `protocol: tcp` and default settings.
     pub fn tcp(name: UpstreamName, endpoints: Vec<Endpoint>) -> Self {

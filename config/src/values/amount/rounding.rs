@@ -17,7 +17,7 @@ impl Unit {
     /// `NotANumber`, `TooLarge`, or `Negative` unless the amount rounds to 0.
     pub fn parse_rounded(self, text: &str) -> Result<u64, BadAmount> {
         let text = text.trim();
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+        let unsigned = text.trim_prefix(['-', '+']);
         let billionths = nearest_billionths(unsigned).ok_or(BadAmount::NotANumber)?;
         let scaled = match self {
             Self::Money(_) => billionths,

@@ -230,7 +230,7 @@ impl<'a> Words<'a> {
                 let node = self.which_node()?;
                 let by = self.after("by", Self::next)?;
                 let (sign, time) = by.strip_prefix('-').map_or((1, by), |time| (-1, time));
-                let ms = duration::parse(time.strip_prefix('+').unwrap_or(time)).ok()?;
+                let ms = duration::parse(time.trim_prefix('+')).ok()?;
                 FaultKind::WallJump { node, by_ms: i64::try_from(ms).ok()? * sign }
             }
             "rolling-restart" => FaultKind::RollingRestart,

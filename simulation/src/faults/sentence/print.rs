@@ -95,7 +95,7 @@ impl fmt::Display for Fault {
                 write!(f, " {node} by {sign}{}", duration::show(by_ms.unsigned_abs()))?;
             }
             FaultKind::Upstream { name, endpoint, fault } => {
-                let endpoint = endpoint.map(|number| format!("/{number}")).unwrap_or_default();
+                let endpoint = endpoint.map_or_default(|number| format!("/{number}"));
                 write!(f, " {name}{endpoint} {fault}")?;
             }
             FaultKind::CrashLoop { node, times, within_ms, unsynced } => {

@@ -61,7 +61,7 @@ pub fn fail_open(draft: &mut Draft, random: &mut Random) -> Option<()> {
         return None;
     }
 
-    let serve_for = Duration::from_secs(3_600);
+    let serve_for = Duration::from_hours(1);
     let rate_limits = *random.pick(&[RateLimits::Share, RateLimits::Whole]);
     draft.edit(|configuration| {
         configuration.quorum_loss = Some(QuorumLoss { serve_for, rate_limits });

@@ -91,7 +91,7 @@ impl<'r> Policy<'r> {
                 && !is_reported(&charge.cost)
                 && !program.as_ref().is_some_and(|program| program.is_late);
             let terms = Terms::of(configuration, route, charge);
-            let same = first_route.map(|it| terms.quotas_in(&first.written, it)).unwrap_or_default();
+            let same = first_route.map_or_default(|it| terms.quotas_in(&first.written, it));
             charges.push(ChargePolicy {
                 charge,
                 quota,

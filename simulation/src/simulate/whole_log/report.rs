@@ -168,7 +168,7 @@ fn findings(harm: &Harm) -> Vec<String> {
             "{} × {}{} on {route}, from {} to {}: {}. {}",
             sum.count,
             response.trim_end(),
-            setting.map(|name| format!(" by `{name}`")).unwrap_or_default(),
+            setting.map_or_default(|name| format!(" by `{name}`")),
             show_time(sum.first_ms),
             show_time(sum.last_ms),
             text::some_of(callers),

@@ -180,7 +180,7 @@ impl LoggedCaller {
                         entry.model.as_ref().and_then(|it| ModelMatch::find(&configuration.models, it));
                     found.ok_or_else(|| lacks("the model"))?.model.name.to_string()
                 }
-                KeyPart::Value(_) => values.next().and_then(Option::as_deref).map(short).unwrap_or_default(),
+                KeyPart::Value(_) => values.next().and_then(Option::as_deref).map_or_default(short),
                 KeyPart::Header(_) => return Err(lacks("the headers")),
                 KeyPart::Claim(_) => return Err(lacks("the claims")),
             };

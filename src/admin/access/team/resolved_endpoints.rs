@@ -333,7 +333,7 @@ routes: []
 
         let comparison = EndpointComparison::new(&scope, &before, &after, &EndpointSets::default());
         let resolved = comparison.look_up(&Dns).await;
-        comparison.check(&resolved).err().map(|violation| violation.to_string()).unwrap_or_default()
+        comparison.check(&resolved).err().map_or_default(|violation| violation.to_string())
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ fn verdict(before: &str, after: &str) -> String {
     let parse = |text: &str| config::gateway::parse(text).unwrap_or_else(|errors| panic!("{errors:?}")).value;
     let before = parse(before);
     let scope = Scope::new(&TeamName::parse("pay").expect("a name"), ["pay", "pay-eu"].into_iter(), &before);
-    scope.check(&before, &parse(after)).err().map(|violation| violation.to_string()).unwrap_or_default()
+    scope.check(&before, &parse(after)).err().map_or_default(|violation| violation.to_string())
 }
 
 #[track_caller]

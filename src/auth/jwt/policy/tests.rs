@@ -1,5 +1,6 @@
 //! Strict validation of tokens: one test for each flaw that the signature library would accept.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use config::identity::{KeyMaterial, SecretSource};
@@ -169,7 +170,7 @@ fn a_future_iat_is_rejected() {
 
 #[test]
 fn a_lifetime_above_lifetime_max_is_rejected() {
-    let policy = verifiers(Issuer { lifetime_max: Some(Duration::from_secs(660)), ..issuer() });
+    let policy = verifiers(Issuer { lifetime_max: Some(Duration::from_mins(11)), ..issuer() });
     let mut claims = claims();
     assert!(policy.verify(&token(&claims), NOW).is_ok());
     claims["exp"] = json!(NOW_S + 601);
@@ -463,7 +464,7 @@ fn tokens_of_known_providers_are_accepted_with_the_settings_that_the_reference_h
         (claims["iat"], claims["exp"]) = (json!(NOW_S - 60), json!(NOW_S + 600));
         let verified = verifiers(known).verify(&token(&claims), NOW);
         let identity = verified.unwrap_or_else(|why| panic!("{provider}: {why:?}")).identity;
-        let found = identity.tenant.as_ref().map(TenantId::as_str).unwrap_or_default();
+        let found = identity.tenant.as_ref().map_or_default(TenantId::as_str);
         assert_eq!((found, identity.client.as_deref()), (tenant, Some(client)), "{provider}");
     }
 }
@@ -512,16 +513,13 @@ fn a_key_with_a_missing_or_different_secret_is_unusable() {
         let (verifiers, problems) =
             Verifiers::compile(Revision(1), &[issuer()], |_| secret.clone().map_or_else(missing, Ok));
         // then it reports the key and the reason
-        assert!(
-            matches!(&problems[..], [it] if it.path == "issuers.ours.keys[0]" && it.why.contains(reason)),
-            "{problems:?}"
-        );
+        assert_matches!(&problems[..], [it] if it.path == "issuers.ours.keys[0]" && it.why.contains(reason));
         assert!(!verifiers.is_fully_usable());
         // and neither a valid token nor a forged one is accepted or reported as invalid
         let forged = sign(&foreign, r#"{"alg":"HS256","kid":"k"}"#, &claims().to_string()).expect("signs");
         for token in [token(&claims()), forged] {
             let error = verifiers.verify(&token, NOW).expect_err("its key is missing");
-            assert!(matches!(error, AuthError::Unusable { .. }), "{error:?}");
+            assert_matches!(error, AuthError::Unusable { .. });
         }
     }
 }
@@ -539,7 +537,7 @@ fn two_issuers_with_one_iss_are_rejected() {
     let duplicate = Issuer { name: IssuerName::parse("twin").expect("a name"), ..issuer() };
     let (verifiers, problems) = Verifiers::compile(Revision(1), &[issuer(), duplicate], |_| Ok(secret()));
     assert_eq!(problems[0].path, "issuers.twin.issuer");
-    assert!(matches!(verifiers.verify(&token(&claims()), NOW), Err(AuthError::Unusable { .. })));
+    assert_matches!(verifiers.verify(&token(&claims()), NOW), Err(AuthError::Unusable { .. }));
 }
 
 proptest! {
@@ -576,7 +574,7 @@ fn introspecting_issuer() -> Issuer {
         cache_for: Duration::from_secs(30),
         stale_for: Duration::ZERO,
     };
-    let lifetime_max = Some(Duration::from_secs(3_600));
+    let lifetime_max = Some(Duration::from_hours(1));
     Issuer { introspection: Some(introspection), lifetime_max, ..issuer() }
 }
 

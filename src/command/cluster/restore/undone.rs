@@ -93,7 +93,7 @@ fn revocation(target: &RevocationTarget) -> String {
         RevocationScope::Subject(subject) => format!("tokens of subject {subject:?}"),
         RevocationScope::Token(id) => format!("tokens with the ID {id:?}"),
     };
-    let issuer = target.issuer.as_ref().map(|issuer| format!(" from issuer {issuer}")).unwrap_or_default();
+    let issuer = target.issuer.as_ref().map_or_default(|issuer| format!(" from issuer {issuer}"));
     format!("{tokens}{issuer} were revoked")
 }
 

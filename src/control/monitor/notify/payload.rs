@@ -83,7 +83,7 @@ fn slack(settings: &AlertsFile, updates: &[AlertUpdate], dropped: usize) -> Slac
     if dropped > 0 {
         lines.push(format!("{dropped} earlier alerts could not be delivered"));
     }
-    let labels = updates.last().map(|update| labels(settings, update)).unwrap_or_default();
+    let labels = updates.last().map_or_default(|update| labels(settings, update));
     if !labels.is_empty() {
         let pairs: Vec<_> = labels.iter().map(|(name, value)| format!("{name}: {value}")).collect();
         lines.push(pairs.join(", "));

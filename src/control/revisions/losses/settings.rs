@@ -138,8 +138,8 @@ fn check_anchors(change: &Comparison<'_>, warnings: &mut Vec<String>) {
     for entry in effective(change, &change.before.tenants).chain(effective(change, &change.after.tenants)) {
         let [old, new] = [change.before, change.after].map(|config| config.tenant(&entry.id)?.billing_anchor);
         let changes_cycle = kinds.iter().any(|kind| {
-            let old_cycle = old.map(|anchor| anchor.cycle(*kind)).unwrap_or_default();
-            let new_cycle = new.map(|anchor| anchor.cycle(*kind)).unwrap_or_default();
+            let old_cycle = old.map_or_default(|anchor| anchor.cycle(*kind));
+            let new_cycle = new.map_or_default(|anchor| anchor.cycle(*kind));
             old_cycle != new_cycle
         });
         if !changes_cycle {

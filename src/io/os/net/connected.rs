@@ -130,6 +130,7 @@ impl AsyncWrite for ConnectedSocket {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::poll_fn;
     use std::pin::pin;
 
@@ -181,7 +182,7 @@ mod tests {
         client.read_exact(&mut piece).await.unwrap();
 
         // then the next write completes
-        let written = timeout(Duration::from_secs(60), server.write_all(b"more")).await;
-        assert!(matches!(written, Ok(Ok(()))), "{written:?}");
+        let written = timeout(Duration::from_mins(1), server.write_all(b"more")).await;
+        assert_matches!(written, Ok(Ok(())));
     }
 }

@@ -285,7 +285,7 @@ impl Domains for Hanging {
         self.hung.fetch_add(1, Ordering::Relaxed);
         // The work outlives the task that waits for it.
         tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_secs(3_600)).await;
+            tokio::time::sleep(Duration::from_hours(1)).await;
             work();
         });
         Box::pin(std::future::pending())

@@ -171,7 +171,7 @@ fn settings_reach_the_route_and_its_upstream() {
     let served = serve(&[annotations.iter().fold(plain, |it, (name, value)| it.annotate(name, value))]);
 
     served.assert_events(&[]);
-    assert_eq!(served.0.configuration.upstreams[0].response_timeout, Duration::from_secs(120));
+    assert_eq!(served.0.configuration.upstreams[0].response_timeout, Duration::from_mins(2));
     let yaml = config::export::to_yaml(&served.0.configuration);
     for expected in
         ["8MiB", "7s", "http2", "inner.test", "/outer", "x-user", "retries_max: 0", "x-requested-with"]

@@ -1,5 +1,7 @@
 //! Canaries, affinity, aliases and `service-upstream`.
 
+use std::assert_matches;
+
 use super::*;
 use crate::input::{HostSharing, Settings};
 use crate::tests::{tls_secret, translate_with};
@@ -52,7 +54,7 @@ fn the_header_decides_before_the_cookie_and_the_weight_and_all_keep_the_protecti
         assert_eq!(services(route), expected, "{name}: {headers:?}");
         assert!(route.ip_restriction.is_some());
         let plain = served.route_with(false, Scheme::Http, "a.test/", &headers).expect("a route");
-        assert!(matches!(plain.action, Action::Redirect(_)));
+        assert_matches!(plain.action, Action::Redirect(_));
     }
 }
 

@@ -30,7 +30,7 @@ use crate::upstream::{self, Outgoing, provider_headers};
 
 /// How long a stream with a fallback may be silent by default. A model can think for minutes, but a client
 /// that has given up gets no fallback.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(240);
+const STREAM_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// What the client receives if no further model is tried.
 type Outcome = Result<Dispatched, Rejection>;

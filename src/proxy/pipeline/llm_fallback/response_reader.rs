@@ -26,7 +26,7 @@ const MODEL: HeaderName = HeaderName::from_static("quorumgate-model");
 /// After this time, a keep-alive releases a held stream. Load balancers commonly close a connection that is
 /// silent for 60 s, and a model can think for longer.
 const KEEP_ALIVE_HOLD_MAX: Duration = Duration::from_secs(30);
-const RESPONSE_HOLD_MAX: Duration = Duration::from_secs(600);
+const RESPONSE_HOLD_MAX: Duration = Duration::from_mins(10);
 const HELD_BYTES_MAX: usize = 32 << 20;
 const ERROR_HOLD_MAX: Duration = Duration::from_secs(2);
 const ERROR_BYTES_MAX: usize = 8 << 10;

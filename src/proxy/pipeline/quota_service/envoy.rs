@@ -206,7 +206,7 @@ fn descriptor_statuses(
     limits: &Limits<'_>,
     denial: Option<&Rejection>,
 ) -> Vec<DescriptorStatus> {
-    let violated = denial.map(Rejection::quotas).unwrap_or_default();
+    let violated = denial.map_or_default(Rejection::quotas);
 
     let statuses = check.descriptors.iter().map(|index| {
         let Some(entry) = index.and_then(|index| check.entries.get(index)) else {

@@ -22,7 +22,7 @@ use crate::upstream::idempotency_key::unquoted;
 
 /// How long a call counts as in progress. It exceeds the waits for accounts and for tokens.
 const DECISION_TIME_MAX: Duration = Duration::from_secs(30);
-const KEEP_FOR: Duration = Duration::from_secs(24 * 3_600);
+const KEEP_FOR: Duration = Duration::from_hours(24);
 
 /// The right to charge a call. Dropping it releases the key, because a cancelled call has charged nothing.
 pub(super) struct Claim {

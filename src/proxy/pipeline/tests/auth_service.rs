@@ -1,5 +1,7 @@
 //! An auth service as an issuer, optional credentials, and services that read the body.
 
+use std::assert_matches;
+
 use auth::jwt::mint::sign;
 
 use super::callers::{bearer, get, route_in, secret};
@@ -47,7 +49,7 @@ async fn a_caller_with_a_jwt_cannot_supply_the_services_headers() {
     assert_eq!(client.outcome(&get(&headers)).await, "200");
 
     let seen = client.seen();
-    assert!(matches!(&seen[..], [sent] if !sent.contains("forged")), "{seen:?}");
+    assert_matches!(&seen[..], [sent] if !sent.contains("forged"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,7 +122,7 @@ async fn an_optional_route_serves_a_request_without_a_credential_anonymously() {
 
     assert_eq!(client.outcome(&get("x-org: forged\r\n")).await, "200");
     let seen = client.seen();
-    assert!(matches!(&seen[..], [sent] if !sent.contains("x-org")), "{seen:?}");
+    assert_matches!(&seen[..], [sent] if !sent.contains("x-org"));
 
     // but an invalid credential is rejected, by the service or by the gateway
     assert_eq!(client.outcome(&get(KEY)).await, "401");

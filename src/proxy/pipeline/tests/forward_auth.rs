@@ -82,7 +82,7 @@ async fn an_approval_is_cached_per_caller_and_target_until_it_expires() {
     // given approvals that are cached for a minute
     let mut rule = Arc::into_inner(with_forward_auth()).expect("the only reference");
     let service = rule.forward_auth.take().expect("it has one");
-    let forward_auth = ForwardAuth { cache_for: Duration::from_secs(60), ..service.settings.clone() };
+    let forward_auth = ForwardAuth { cache_for: Duration::from_mins(1), ..service.settings.clone() };
     rule.forward_auth =
         Some(Box::new(ForwardAuthRule::compile(&forward_auth, service.upstream).expect("a valid rule")));
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), Arc::new(rule)).await;

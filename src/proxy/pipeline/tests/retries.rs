@@ -70,7 +70,7 @@ async fn a_connection_with_ntlm_or_negotiate_is_not_reused() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_abandons_a_long_poll_is_counted_but_not_against_the_endpoint() {
     let rule = rule(80);
-    let holds: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_secs(60), OK);
+    let holds: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_mins(1), OK);
     let first = Client::connect_to(holds, rule.clone()).await;
     for _ in 0..10 {
         let mut client = first.another().await;
@@ -98,7 +98,7 @@ async fn if_every_retry_fails_the_client_gets_the_first_response() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_request_times_out_once() {
-    let slow: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_secs(60), OK);
+    let slow: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_mins(1), OK);
     let begun = Instant::now();
     assert_eq!(outcome(slow, two(|_| {}), GET).await, ("504".into(), 1));
     assert_eq!(begun.elapsed().as_secs(), 10);
@@ -107,7 +107,7 @@ async fn a_slow_request_times_out_once() {
 #[tokio::test(start_paused = true)]
 async fn a_timeout_is_retried_if_another_endpoint_has_served_the_path() {
     let second_hangs: Script = |connection, _| match connection {
-        1 => UpstreamAction::RespondAfter(Duration::from_secs(60), OK),
+        1 => UpstreamAction::RespondAfter(Duration::from_mins(1), OK),
         _ => UpstreamAction::Respond(OK),
     };
     let mut client = Client::connect_to(second_hangs, two(|_| {})).await;
@@ -150,7 +150,7 @@ async fn a_session_moves_only_once_its_endpoint_has_failed_several_visitors() {
 #[tokio::test(start_paused = true)]
 async fn a_hedged_request_does_not_wait_for_a_silent_endpoint() {
     let script: Script = |connection, _| match connection {
-        0 => UpstreamAction::RespondAfter(Duration::from_secs(60), OK),
+        0 => UpstreamAction::RespondAfter(Duration::from_mins(1), OK),
         _ => UpstreamAction::Respond(OK),
     };
     let hedged = two(|rule| rule.route.hedge_after = Some(Duration::from_millis(50)));
@@ -182,7 +182,7 @@ async fn a_stale_response_replaces_an_upstream_failure() {
     };
     let rule = two(|rule| {
         rule.upstreams[0] = Arc::new(Upstream { retries_max: 0, ..Upstream::clone(&rule.upstreams[0]) });
-        rule.route.stale_if_error = Some(Duration::from_secs(60));
+        rule.route.stale_if_error = Some(Duration::from_mins(1));
     });
     let mut client = Client::connect_to(script, rule).await;
 

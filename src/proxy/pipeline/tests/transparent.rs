@@ -15,7 +15,7 @@ fn transparent(idempotent: bool) -> Arc<RouteRule> {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_request_keeps_its_host_and_waits_for_a_slow_response() {
-    let script: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_secs(1_800), OK);
+    let script: Script = |_, _| UpstreamAction::RespondAfter(Duration::from_mins(30), OK);
     let mut client = Client::connect_to(script, transparent(false)).await;
     let (_, body) =
         client.request("PUT /v1 HTTP/1.1\r\nhost: api.test\r\ncontent-length: 11\r\n\r\nhello world").await;
@@ -46,7 +46,7 @@ async fn any_protocol_is_tunnelled_and_may_be_quiet() {
         .await;
     assert!(read_head(&mut client.stream).await.expect("a response").starts_with("HTTP/1.1 101"));
 
-    sleep(Duration::from_secs(1_800)).await;
+    sleep(Duration::from_mins(30)).await;
     client.send("x").await;
     assert_eq!(client.stream.read_u8().await.ok(), Some(b'x'));
 }

@@ -123,6 +123,6 @@ impl Body for CachedBody {
             Some(rest) if rest.trailers.is_some() => None,
             Some(rest) => rest.body.size_hint().exact(),
         };
-        rest.map(|rest| SizeHint::with_exact(rest + self.ready.len() as u64)).unwrap_or_default()
+        rest.map_or_default(|rest| SizeHint::with_exact(rest + self.ready.len() as u64))
     }
 }

@@ -31,7 +31,7 @@ use crate::upstream::response_head::is_failure;
 use crate::upstream::{Content, FollowUp, Outgoing, Reply, forward};
 
 /// How long an expired response with a validator is not the first to be evicted.
-const REVALIDATE_WITHIN: Duration = Duration::from_secs(3_600);
+const REVALIDATE_WITHIN: Duration = Duration::from_hours(1);
 
 type Filled = Result<(Response<CachedBody>, CacheStatus), Rejection>;
 

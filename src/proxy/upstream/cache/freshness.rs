@@ -229,7 +229,7 @@ pub(super) fn updated(stored: &HeaderMap, mut not_modified: HeaderMap) -> Header
 /// Whether the client of a GET or HEAD already has this response (RFC 9110 section 13.2.2).
 pub(super) fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
     fn opaque(tag: &str) -> &str {
-        tag.strip_prefix("W/").unwrap_or(tag)
+        tag.trim_prefix("W/")
     }
 
     if request.contains_key(header::IF_NONE_MATCH) {

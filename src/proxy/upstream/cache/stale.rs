@@ -125,7 +125,7 @@ impl ResponseCache {
         }
 
         let target = request.uri().to_string();
-        let host = headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default();
+        let host = headers.get(header::HOST).map_or_default(HeaderValue::as_bytes);
         let resource = hash(&[host, target.as_bytes()]);
         let key = Key {
             resource,

@@ -24,7 +24,7 @@ use crate::upstream::pool::PooledConnection;
 /// How long the response to a write waits for its purge.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after its timeout the response to a write can still purge.
-const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A request with an unsafe method, to a service whose responses are cached.
 pub struct Write {

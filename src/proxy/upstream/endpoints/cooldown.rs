@@ -26,9 +26,9 @@ const OVERDUE_MIN: Duration = Duration::from_millis(500);
 const OVERDUE_MAX: Duration = Duration::from_secs(30);
 
 /// How long an expired cooldown is still reported, because the request that renews it may not come at once.
-const REPORT_GRACE: Duration = Duration::from_secs(300);
+const REPORT_GRACE: Duration = Duration::from_mins(5);
 /// How long a model without requests is remembered, which bounds the entries of models that were removed.
-const RETENTION: Duration = Duration::from_secs(3_600);
+const RETENTION: Duration = Duration::from_hours(1);
 
 /// The cooldowns of one upstream, by the name in `models`.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use super::outlier::{EjectionReason, EndpointHealth, Gate, Outcome, outliers};
 use super::{Address, EndpointConstraints, Endpoints, PathHash, VisitorHash, ago};
 
 /// How long the outcome of a path at one endpoint serves for comparison with another.
-const COMPARABLE_FOR: Duration = Duration::from_secs(60);
+const COMPARABLE_FOR: Duration = Duration::from_mins(1);
 /// How long a successful response shows that an endpoint works.
 const WORKING_FOR: Duration = Duration::from_secs(10);
 /// A client that gives up sooner than this does not count against the endpoint.

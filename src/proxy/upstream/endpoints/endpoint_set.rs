@@ -73,7 +73,7 @@ fn read(
     let view = views.borrow_and_update();
     match fallback {
         Some(fallback) if view.is_frozen => Arc::clone(fallback),
-        _ => view.endpoint_sets.get(name).map(|set| Arc::clone(&set.endpoints)).unwrap_or_default(),
+        _ => view.endpoint_sets.get(name).map_or_default(|set| Arc::clone(&set.endpoints)),
     }
 }
 

@@ -15,7 +15,7 @@ use super::ago;
 /// How long after a client has given up a witness may still begin.
 const WITNESS_WITHIN: Duration = Duration::from_secs(5);
 /// How long after a client has given up the next one that does is no longer the first.
-const SUSPECTED_FOR: Duration = Duration::from_secs(60);
+const SUSPECTED_FOR: Duration = Duration::from_mins(1);
 /// Long enough for every request that waits for the result to see a hang that has just ended.
 const HANG_KEPT_FOR: Duration = Duration::from_secs(1);
 

@@ -19,7 +19,7 @@ use super::visitors::{RecentVisitors, VisitorHash};
 
 const UNREACHABLE_EJECTION: Duration = Duration::from_secs(1);
 const UNREACHABLE_EJECTION_MAX: Duration = Duration::from_secs(30);
-const EJECTION_TIME_MAX: Duration = Duration::from_secs(300);
+const EJECTION_TIME_MAX: Duration = Duration::from_mins(5);
 /// How long a recovered endpoint takes to reach its full share of traffic.
 pub const SLOW_START: Duration = Duration::from_secs(10);
 /// Consecutive failures that eject an endpoint on probation.

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::upstream::response_body::UpstreamBody;
 
 /// How long the recording continues after the client has disconnected.
-const UNATTENDED_MAX: Duration = Duration::from_secs(300);
+const UNATTENDED_MAX: Duration = Duration::from_mins(5);
 
 /// What the recording task passes to the client.
 #[derive(Debug)]
@@ -200,7 +200,7 @@ impl Body for RecordedBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            State::Recording { left_bytes, .. } => left_bytes.map(SizeHint::with_exact).unwrap_or_default(),
+            State::Recording { left_bytes, .. } => left_bytes.map_or_default(SizeHint::with_exact),
             State::Remainder(body) => body.size_hint(),
             State::Ended => SizeHint::with_exact(0),
         }

@@ -8,7 +8,6 @@ mod driver;
 mod request;
 mod response;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
@@ -109,7 +108,7 @@ pub(crate) struct Http2Stream {
     /// When the request was sent, and the connection's number of responses at that time.
     sent: Option<(Instant, u64)>,
     /// Dropping it cancels the upload of the request body.
-    cancel_upload: Option<oneshot::Sender<Infallible>>,
+    cancel_upload: Option<oneshot::Sender<!>>,
 }
 
 impl Http2Stream {

@@ -18,7 +18,7 @@ use crate::upstream::health_check;
 use crate::upstream::http1::RequestHead;
 
 /// How long DNS refresh continues for an upstream that gets no requests.
-const UNUSED_RETENTION: Duration = Duration::from_secs(600);
+const UNUSED_RETENTION: Duration = Duration::from_mins(10);
 /// The same for a definition that a later revision has replaced.
 const REPLACED_RETENTION: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);

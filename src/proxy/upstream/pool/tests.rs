@@ -4,6 +4,7 @@ mod endpoint_sets;
 mod lagging_worker;
 mod profiles;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -195,7 +196,7 @@ async fn a_tenant_can_use_every_connection_but_cannot_starve_another() {
     let _second = checkout(&greedy).await.expect("a second connection");
     let mut queued: Vec<_> = (0..2 * limits::WAITERS_PER_CONNECTION).map(|_| checkout(&greedy)).collect();
     assert!(queued.iter_mut().all(|request| request.now_or_never().is_none()));
-    assert!(matches!(checkout(&greedy).now_or_never(), Some(Err(Rejection::UpstreamFull { .. }))));
+    assert_matches!(checkout(&greedy).now_or_never(), Some(Err(Rejection::UpstreamFull { .. })));
     let (_, usage) = pool.usage().remove(0);
     assert_eq!((usage.used, usage.limit), (2, 2));
     assert_eq!(usage.top.expect("a holder").owner, "tenant greedy");

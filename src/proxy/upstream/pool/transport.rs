@@ -137,7 +137,7 @@ impl Body for Transport {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(connection) => connection.client.size_hint(),
-            Self::Http2(stream) => stream.body.as_ref().map(Http2Response::size_hint).unwrap_or_default(),
+            Self::Http2(stream) => stream.body.as_ref().map_or_default(Http2Response::size_hint),
             Self::Upgraded => SizeHint::default(),
         }
     }

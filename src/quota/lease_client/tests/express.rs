@@ -1,5 +1,7 @@
 //! Batches that are sent while the regular one is in flight.
 
+use std::assert_matches;
+
 use super::*;
 
 fn request(value: u64) -> [Charge; 1] {
@@ -66,7 +68,7 @@ fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
 
     // then the key is reported, and always with its lease
     reported_leases.dedup();
-    assert!(matches!(reported_leases[..], [Some(_)]), "{reported_leases:?}");
+    assert_matches!(reported_leases[..], [Some(_)]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of the local share during quorum loss.
 
+use std::assert_matches;
+
 use config::quorum_loss::{OutagePolicy, RateLimits};
 use config::quota::Quota;
 use state::key::{KeyValues, key, limit_id};
@@ -31,12 +33,8 @@ impl Bench {
         let mut bench = Self::new(SLOW);
         bench.lease_client.on_view(bench.now, &[LimitId(1)].into(), 5);
         let rate_limits = RateLimits::Whole;
-        let policy = OutagePolicy {
-            grace: Duration::from_secs(3600),
-            has_setting: true,
-            fails_open: true,
-            rate_limits,
-        };
+        let policy =
+            OutagePolicy { grace: Duration::from_hours(1), has_setting: true, fails_open: true, rate_limits };
         let outage = Outage {
             age: Some(Duration::ZERO),
             is_leaderless: true,
@@ -215,13 +213,13 @@ fn the_share_pays_the_requests_that_wait_when_it_opens() {
 
     bench.pass(150 * MS);
 
-    assert!(matches!(bench.seen()[..], [Verdict::Ready(..), Verdict::Ready(..)]));
+    assert_matches!(bench.seen()[..], [Verdict::Ready(..), Verdict::Ready(..)]);
 }
 
 #[test]
 fn a_whole_limit_pays_only_in_an_outage() {
     let policy =
-        OutagePolicy { grace: Duration::from_secs(3600), has_setting: true, ..OutagePolicy::default() };
+        OutagePolicy { grace: Duration::from_hours(1), has_setting: true, ..OutagePolicy::default() };
     let outage =
         Outage { age: Some(Duration::ZERO), is_leaderless: true, has_view_lease: true, nodes: 5, policy };
     for outage in [None, Some(outage)] {
@@ -250,11 +248,11 @@ fn a_later_request_still_waits_when_the_outage_of_hung_disks_begins() {
     // when another request arrives, then only the first has timed out after 3.5 s
     bench.admit(&[charge(1, 1, SLOW, SHARED)]);
     bench.pass(1_500 * MS);
-    assert!(matches!(bench.seen()[..], [Verdict::Undecided { .. }]));
+    assert_matches!(bench.seen()[..], [Verdict::Undecided { .. }]);
 
     // and the local share pays for the second
     let policy =
-        OutagePolicy { grace: Duration::from_secs(3600), has_setting: true, ..OutagePolicy::default() };
+        OutagePolicy { grace: Duration::from_hours(1), has_setting: true, ..OutagePolicy::default() };
     let outage =
         Outage { age: Some(Duration::ZERO), is_leaderless: true, has_view_lease: true, nodes: 5, policy };
     bench.lease_client.set_outage(bench.now, Some(outage));
@@ -270,7 +268,7 @@ fn with_quorum_loss_a_new_process_has_a_full_share_only_if_it_has_had_a_quorum()
         let mut bench = Bench::new(SLOW);
         bench.lease_client.view_until = BootNs(has_had_quorum.into());
         let policy = OutagePolicy {
-            grace: Duration::from_secs(3600),
+            grace: Duration::from_hours(1),
             has_setting,
             fails_open: true,
             rate_limits: RateLimits::Share,

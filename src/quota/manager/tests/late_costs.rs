@@ -59,7 +59,7 @@ async fn retry_after_is_short_only_while_a_refund_could_pay() {
     }
     assert!(fixture.quota_manager.cached_rejection(&late(50)).is_some());
     open.settle(|_| Some(80));
-    assert!(fixture.retry_after(50).await > Duration::from_secs(29 * 3_600));
+    assert!(fixture.retry_after(50).await > Duration::from_hours(29));
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,11 +136,11 @@ async fn requests_queue_in_order_until_the_tokens_are_really_spent() {
             return;
         };
         admitted.lock().push(reservation);
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
         admission.late.expect("a late cost has a guard").settle(|_| Some(15));
     });
 
-    let turns = timeout(Duration::from_secs(300), futures_util::future::join_all(turns));
+    let turns = timeout(Duration::from_mins(5), futures_util::future::join_all(turns));
     turns.await.expect("no request waits for the refill");
 
     assert_eq!(*admitted.lock(), [60, 70, 20, 50]);

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::diagnostic::DIAGNOSTICS_MAX;
 use config::path::Path;
 use config::suppression::Suppressions;
@@ -236,7 +238,7 @@ fn address_lists_are_compared_by_what_they_admit() {
         "/api, sources: 192.0.2.0/24",
     ] {
         let found = unsafe_beside(open);
-        assert!(matches!(&found[..], [only] if only.found.contains("admits other addresses")), "{found:?}");
+        assert_matches!(&found[..], [only] if only.found.contains("admits other addresses"));
     }
     for closed in [
         "/api; ip_restriction: {allow: 10.1.0.0/16}",

@@ -26,7 +26,7 @@ static IN_USE: Mutex<BTreeMap<ProgramId, Weak<Expression>>> = Mutex::new(BTreeMa
 #[error(
     "{key}, at byte {}: {error}{}",
     error.offset + 1,
-    error.help.as_ref().map(|help| format!(" (help: {help})")).unwrap_or_default()
+    error.help.as_ref().map_or_default(|help| format!(" (help: {help})"))
 )]
 pub struct InvalidExpression {
     /// Its path below the route, such as `require.own-org`.

@@ -1,5 +1,6 @@
 //! The audit trail cannot be bypassed, and user input cannot inject terminal control sequences.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -44,7 +45,7 @@ fn an_entry_names_the_target_however_the_request_is_sent() {
     assert_eq!(post("/v1/config?message=invalid", ""), 422);
     let audit = wait_for_audit(&cluster, "422 Unprocessable");
     let entries: Vec<&str> = audit.lines().filter(|line| line.contains("message=invalid")).collect();
-    assert!(matches!(entries[..], [entry] if entry.contains("refused: 422")), "{audit}");
+    assert_matches!(entries[..], [entry] if entry.contains("refused: 422"), "{audit}");
 }
 
 #[test]

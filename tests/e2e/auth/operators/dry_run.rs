@@ -1,5 +1,7 @@
 //! A request for a dry run changes nothing, whatever the operation and the spelling.
 
+use std::assert_matches;
+
 use serde_json::Value;
 
 use super::wait_for_audit;
@@ -81,7 +83,7 @@ fn request_dry_runs(cluster: &Cluster, method: &str, path: &str, operation: &Val
 
     for body in [r#"{"dry_run": true}"#, "dry_run=true"] {
         let response = call("", body);
-        assert!(matches!(response.status, 400 | 422), "{id} with {body}: {response:?}");
+        assert_matches!(response.status, 400 | 422, "{id} with {body}: {response:?}");
     }
 }
 

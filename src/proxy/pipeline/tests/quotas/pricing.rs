@@ -125,7 +125,7 @@ async fn a_caller_reads_its_own_past_periods() {
         for tenant in tenants {
             assert_eq!(fixture.outcome(&get_as(tenant, "/v1")).await, "200");
         }
-        sleep(Duration::from_secs(60)).await;
+        sleep(Duration::from_mins(1)).await;
         fixture.ledger.advance_calendar();
     }
     assert_eq!(fixture.own_usage("?period=all").await, ["q=0", "q=2", "q=1"]);

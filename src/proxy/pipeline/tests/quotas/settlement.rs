@@ -1,5 +1,7 @@
 //! What is billed, lost and refunded, however an exchange ends.
 
+use std::assert_matches;
+
 use super::*;
 use crate::pipeline::tests::callers::payment;
 
@@ -44,7 +46,7 @@ async fn the_response_decides_what_is_used_and_lost() {
             let _client = fixture.begin(POST).await;
             assert_eq!(fixture.booked().await, [used, lost, 0], "case {number}, {cost}");
             let log = fixture.log();
-            assert!(matches!(&log[..], [line] if line.ends_with(&format!("q={used}+{lost}"))), "{log:?}");
+            assert_matches!(&log[..], [line] if line.ends_with(&format!("q={used}+{lost}")));
         }
     }
 }
@@ -96,7 +98,7 @@ async fn a_disconnect_does_not_avoid_a_late_cost() {
             drop(fixture.begin(GET).await);
             assert_eq!(fixture.booked().await, expected, "{route}");
             let log = fixture.log();
-            assert!(matches!(&log[..], [line] if line.contains("client-left")), "{log:?}");
+            assert_matches!(&log[..], [line] if line.contains("client-left"));
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The task of one HTTP/2 upstream connection: it opens the streams, and runs h2.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,7 +40,7 @@ pub(super) struct QueuedRequest {
     pub request: Request<ClientBody>,
     pub upload: Arc<Upload>,
     /// Closed when the response is no longer needed.
-    pub cancelled: oneshot::Receiver<Infallible>,
+    pub cancelled: oneshot::Receiver<!>,
     pub reply: oneshot::Sender<Result<ResponseFuture, Http2Error>>,
 }
 

@@ -1,6 +1,5 @@
 //! Sends a request on a stream of an HTTP/2 upstream connection.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,7 +43,7 @@ pub(super) async fn send_body(
     mut body: ClientBody,
     mut to_upstream: SendStream<Bytes>,
     upload: Arc<Upload>,
-    cancelled: oneshot::Receiver<Infallible>,
+    cancelled: oneshot::Receiver<!>,
     idle_timeout: Duration,
 ) {
     // The request sees an error of the stream in its response, and an error of the body in its `RequestEnd`.

@@ -1,5 +1,6 @@
 //! Tenants at and over their limit: how many requests wait, what the log costs, and what is served.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use config::quota::Limit;
@@ -102,7 +103,7 @@ impl Run {
         let mut buckets = BTreeMap::new();
         let mut perfect_latencies = Vec::new();
         for request in &self.rig.requests {
-            assert!(matches!(request.end, Some(End::Admitted | End::Over)), "{request:?}");
+            assert_matches!(request.end, Some(End::Admitted | End::Over));
             let bucket = buckets.entry(request.key).or_insert(PerfectBucket::full(self.limit, 0));
             if bucket.admit(request.at, 1) && request.at >= from {
                 perfect_latencies.push(request.ended_at - request.at);

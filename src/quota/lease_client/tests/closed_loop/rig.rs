@@ -604,7 +604,7 @@ impl Rig {
         let key = charge.key;
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
-        let lease = entry.as_ref().map(|entry| entry.count.lease(false)).unwrap_or_default();
+        let lease = entry.as_ref().map_or_default(|entry| entry.count.lease(false));
         let Some(drawn) = self.nodes[at].draws.lock_for(&[Draw { key, cost: 1, lease }]).take_each(now)
         else {
             return false;

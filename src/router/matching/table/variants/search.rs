@@ -86,8 +86,7 @@ impl<'t, 'r, T> VariantSearch<'t, 'r, T> {
             return Err(Ambiguity::SeveralOverrides(matched));
         }
         let other_method = overrides.first().map(String::as_str);
-        let other_paths =
-            spelled.map(|it| readings::other_paths(it, matched.prefix_to_strip())).unwrap_or_default();
+        let other_paths = spelled.map_or_default(|it| readings::other_paths(it, matched.prefix_to_strip()));
 
         let Err(ambiguity) = self.check_all(&other_paths, other_method) else { return Ok(matched) };
         let Some(protected) = self.substitute(&ambiguity, spelled) else { return Err(ambiguity) };
