@@ -27,8 +27,8 @@ struct FakeLedger {
     asked: AtomicUsize,
     /// How long a view is valid.
     view_lease: Duration,
-    /// Books draws, independently of `leader`.
-    draws: parking_lot::Mutex<TestLedger>,
+    /// Books draws, independently of `leader`. Without it, the node gets no permit.
+    draws: Option<parking_lot::Mutex<TestLedger>>,
     replicas: watch::Sender<Arc<LedgerReplica>>,
 }
 
@@ -51,7 +51,9 @@ impl Ledger for LedgerHandle {
         })
     }
     fn report_draws(&self, report: DrawReport, _: ReportPace) -> BoxFuture<'static, Result<(), LeaseError>> {
-        self.0.replicas.send_replace(self.0.draws.lock().book(report, self.0.clock.boot()));
+        if let Some(draws) = &self.0.draws {
+            self.0.replicas.send_replace(draws.lock().book(report, self.0.clock.boot()));
+        }
         Box::pin(std::future::ready(Ok(())))
     }
     fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
@@ -95,13 +97,17 @@ struct Fixture {
 }
 
 async fn fixture(limit: Limit) -> Fixture {
+    fixture_with(limit, Some(TestLedger::new(vec![quota(limit)]))).await
+}
+
+async fn fixture_with(limit: Limit, draws: Option<TestLedger>) -> Fixture {
     let small = TestWorld::new();
     let world = small.world();
     let leader = parking_lot::Mutex::new(Leader::new(limit));
     let silent = AtomicBool::new(false);
     let asked = AtomicUsize::new(0);
     let view_lease = Duration::from_secs(5);
-    let draws = parking_lot::Mutex::new(TestLedger::new(vec![quota(limit)]));
+    let draws = draws.map(parking_lot::Mutex::new);
     let replicas = watch::Sender::default();
     let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease, draws, replicas });
 
@@ -263,8 +269,9 @@ async fn a_silent_ledger_leaves_requests_undecided() {
 
 #[tokio::test(start_paused = true)]
 async fn tokens_refill_over_time() {
-    // given a bucket that was spent
-    let fixture = fixture(SMALL).await;
+    // given a bucket that was spent, and no permit: with one, the node would reject from its replica, which
+    // never sees the fake leader's leases
+    let fixture = fixture_with(SMALL, None).await;
     let charges = [charge()];
     while fixture.quota_manager.admit(&charges).await.is_ok() {}
     // when three seconds pass, at one per second
