@@ -66,11 +66,6 @@ impl AccountCommand {
         }
     }
 
-    /// The protocol that a node must support in order to apply it.
-    pub fn protocol(&self) -> u16 {
-        crate::PROTOCOL_MIN
-    }
-
     /// Whether it is an operator's change, whose outcome is [`AccountOutcome::Adjusted`].
     pub fn is_adjustment(&self) -> bool {
         matches!(self, Self::Adjust(_) | Self::Void(..))

@@ -143,11 +143,6 @@ impl IdempotencyChange {
             | Self::BeginLegacy { .. } => PROTOCOL_MIN,
         }
     }
-
-    /// This change, if a cluster that uses `protocol` can apply it.
-    pub fn for_protocol(self, protocol: u16) -> Option<Self> {
-        (self.protocol() <= protocol).then_some(self)
-    }
 }
 
 /// Where a record comes from.

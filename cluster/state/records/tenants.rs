@@ -75,14 +75,8 @@ impl TenantRecord {
     }
 
     /// Whether it has settings that [`TenantsChange::Set`] cannot hold.
-    pub fn needs_v2(&self) -> bool {
+    pub(crate) fn needs_v2(&self) -> bool {
         !self.amounts.is_empty() || self.billing_anchor.is_some()
-    }
-
-    /// Whether it has a soft limit or an anchor with a time, which nodes before protocol 6 cannot read.
-    pub fn needs_billing(&self) -> bool {
-        self.amounts.iter().any(|(_, amount)| amount.included().is_some())
-            || self.billing_anchor.is_some_and(BillingAnchor::has_time)
     }
 
     fn has_unlimited(&self) -> bool {
@@ -170,20 +164,6 @@ impl TenantsChange {
             Self::Suspend(id, _) | Self::Resume(id) | Self::Unschedule(id) => vec![id],
             Self::ClosePeriod(closure) => vec![&closure.tenant],
             Self::Schedule(change) => vec![&change.update.set.id],
-        }
-    }
-
-    /// Whether nodes before protocol 6 cannot read it.
-    pub fn needs_billing(&self) -> bool {
-        match self {
-            Self::Set(_) | Self::Remove(_) => false,
-            Self::SetV2(records) => records.iter().any(TenantRecord::needs_billing),
-            Self::Merge(_)
-            | Self::Suspend(..)
-            | Self::Resume(_)
-            | Self::Schedule(_)
-            | Self::ClosePeriod(_)
-            | Self::Unschedule(_) => true,
         }
     }
 }

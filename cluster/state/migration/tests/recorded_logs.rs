@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::stored_command;
-use crate::command::Command;
+use crate::command::{Command, Outcome};
 use crate::tests::fixture::through_snapshot;
 use crate::{PROTOCOL_MAX, PROTOCOL_MIN, State};
 
@@ -16,6 +16,7 @@ struct RecordedEntry {
     term: u64,
     /// The state's digest after the entry.
     digest: u64,
+    /// The [`hash`] of its outcome.
     outcome: u32,
     command: Command,
 }
@@ -32,10 +33,16 @@ impl RecordedEntry {
             index: index.parse().expect("an index"),
             term: term.parse().expect("a term"),
             digest: u64::from_str_radix(digest, 16).expect("a digest"),
-            outcome: u32::from_str_radix(outcome, 16).unwrap(),
+            outcome: u32::from_str_radix(outcome, 16).expect("a hash"),
             command: stored_command::decode(&bytes),
         }
     }
+}
+
+/// FNV-1a of the debug output, so it also changes if a variant or a field is renamed.
+fn hash(outcome: &Outcome) -> u32 {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    format!("{outcome:?}").bytes().fold(0x811c_9dc5, step)
 }
 
 fn logs() -> BTreeSet<PathBuf> {
@@ -56,12 +63,11 @@ pub(super) fn recorded_logs_replay_to_their_digests() {
     for log in logs() {
         let mut state = State::default();
         for entry in entries(&log) {
-            let outcome = format!("{:?}", state.apply(entry.index, entry.term, &entry.command));
-            let hash = outcome
-                .bytes()
-                .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-            assert_eq!(hash, entry.outcome, "{outcome}");
-            assert_eq!(state.digest(), entry.digest, "entry {} of {}", entry.index, log.display());
+            let outcome = state.apply(entry.index, entry.term, &entry.command);
+
+            let place = format!("entry {} of {}", entry.index, log.display());
+            assert_eq!(state.digest(), entry.digest, "{place}");
+            assert_eq!(hash(&outcome), entry.outcome, "{place}: {outcome:?}");
             protocols.insert(state.protocol());
         }
     }
