@@ -140,8 +140,6 @@ fn an_imported_configuration_is_valid_and_follows_the_security_schemes() {
             (configuration.contracts[0].name.as_str(), configuration.routes[0].matches.path.text()),
             ("orders", "/v1")
         );
-        assert!(configuration.keys_newer_than(3).contains(&"contracts"));
-        assert!(configuration.keys_newer_than(6).contains(&"tolerate"));
     }
 }
 

@@ -46,12 +46,12 @@ const REQUEST_ID: &[u8] = b"x-request-id: ";
 
 impl Harness {
     pub fn start(profile: Profile) -> Self {
-        Self::with_timeouts(profile, "head_timeout: 3s, body_idle_timeout: 3s")
+        Self::with_timeouts(profile, "header_timeout: 3s, body_idle_timeout: 3s")
     }
 
     /// With very short timeouts.
     pub fn impatient(profile: Profile) -> Self {
-        Self::with_timeouts(profile, "head_timeout: 1s, body_idle_timeout: 1s, idle_timeout: 1s")
+        Self::with_timeouts(profile, "header_timeout: 1s, body_idle_timeout: 1s, idle_timeout: 1s")
     }
 
     fn with_timeouts(profile: Profile, timeouts: &str) -> Self {
@@ -65,7 +65,7 @@ impl Harness {
              routes:\n  - {{name: raw, match: {{path: /}}, upstream: recorder, access: public{keys}}}\n"
         );
         let settings = format!(
-            "limits: {{head_bytes_max: 8KiB, headers_max: 50, body_bytes_max: 64KiB, {timeouts}}}
+            "limits: {{header_bytes_max: 8KiB, headers_max: 50, body_bytes_max: 64KiB, {timeouts}}}
 "
         );
         let cluster = Cluster::start_with(1, &gateway, &settings);

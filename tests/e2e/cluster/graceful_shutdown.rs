@@ -56,7 +56,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
     if told_first {
         cluster.signal(leaver, Signal::TERM);
     }
-    let followed = cluster.cluster(leaver, &["leave", "--within", "2s"]);
+    let followed = cluster.cluster(leaver, &["leave", "--timeout", "2s"]);
     println!("{}", String::from_utf8_lossy(&followed.stderr));
     support::assert_had_leader(&followed);
     cluster.wait(leaver, "/readyz", "leaving", |answer| answer.body.contains("leaving the cluster"));

@@ -11,7 +11,7 @@ use super::sequence::{self, Event, Sequence, Step};
 use super::{Client, Harness, foreign};
 
 /// The node's timeouts for these cases.
-const TIMEOUTS: &str = "head_timeout: 2s, body_idle_timeout: 2s, idle_timeout: 4s";
+const TIMEOUTS: &str = "header_timeout: 2s, body_idle_timeout: 2s, idle_timeout: 4s";
 
 /// A node's resource usage.
 #[derive(Debug)]

@@ -89,7 +89,6 @@ descriptors:
     #[test]
     fn a_value_beats_a_wildcard_which_beats_a_key_and_all_entries_must_match() {
         let configuration = config::gateway::parse(RULES).expect("it is valid").value;
-        assert!(!configuration.keys_newer_than(6).is_empty());
         let domains = DescriptorTree::by_domain(&configuration.descriptors);
         for (descriptor, quota) in [
             ("path=/x", Some("any")),
