@@ -33,7 +33,7 @@ impl Ca {
             "certificate",
             "add",
             name,
-            "--cert",
+            "--certificate",
             "new.pem",
             "--key",
             "new.pem",
