@@ -400,6 +400,8 @@ impl Readiness {
     pub const SECRETS: &str = "secrets";
     /// The `kind` of a component before the cluster's first configuration.
     pub const NO_CONFIGURATION: &str = "no-configuration";
+    /// The `kind` of a node that has the data of an old version, and waits for the protocol switch.
+    pub const OLD_PROTOCOL: &str = "old-protocol";
     /// The `kind` of a component while the client listeners wait for the other components.
     pub const LISTENERS_CLOSED: &str = "listeners-closed";
 

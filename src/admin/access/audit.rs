@@ -123,6 +123,13 @@ async fn try_handle(
     mut request: Request,
     next: Next,
 ) -> Result<Response, AdminRejection> {
+    // Before the switch, the view has no state, so a handler would report an empty cluster.
+    let reads_state =
+        operation.path.starts_with("/v1/") && !matches!(operation.path, "/v1/status" | "/v1/overview");
+    if reads_state && let Some(pending) = admin.replica.pending_switch(admin.world.clock.boot()) {
+        return Err(AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, pending));
+    }
+
     // On the loopback listener, the caller states its own name.
     let keyring = admin.replica.view().keyring.clone();
     principal.name = secret_scan::redact(&keyring, &principal.name);

@@ -126,7 +126,16 @@ fn certificate_problem(status: &cluster::Status) -> Option<&str> {
     status.health.components.get("certificate")?.detail.as_deref()
 }
 
+fn pending_switch(status: &cluster::Status) -> Option<&str> {
+    let cluster = status.health.components.get("cluster")?;
+    if cluster.kind.as_deref() == Some(Readiness::OLD_PROTOCOL) { cluster.detail.as_deref() } else { None }
+}
+
 fn quorum(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
+    if let Some(pending) = pending_switch(status) {
+        return format!("NO: {pending}");
+    }
+
     let has_expired =
         nodes.iter().any(|node| node.name == status.node.name && node.state.certificate_s == Some(0));
     match status.view_age_ms {

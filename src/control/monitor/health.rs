@@ -198,6 +198,10 @@ impl Probe {
             return planned("leaving", "leaving the cluster: finishing requests and returning leases");
         }
 
+        if let Some(pending) = self.replica.pending_switch(now) {
+            return unready(Readiness::OLD_PROTOCOL, pending.to_string());
+        }
+
         let foreign_nodes = self.replica.foreign_nodes(now);
         if !foreign_nodes.is_empty() {
             // Not unready: both clusters see each other, and a load balancer would remove both.
@@ -314,6 +318,9 @@ impl Probe {
     }
 
     fn configuration(&self, view: &View) -> ComponentHealth {
+        if self.replica.pending_switch(self.world.clock.boot()).is_some() {
+            return unready(Readiness::OLD_PROTOCOL, "the configuration is loaded after the protocol switch");
+        }
         if view.revision == Revision(0) {
             return unready(
                 Readiness::NO_CONFIGURATION,
