@@ -17,9 +17,6 @@ use config::gateway::GatewayConfiguration;
 
 /// Maximum size of the stored form and the YAML source of one revision together.
 pub const REVISION_BYTES_MAX: usize = 7 << 19;
-/// Maximum size of JSON that is not compressed.
-pub const PLAIN_BYTES_MAX: usize = 2 << 20;
-
 /// Shorter JSON is not worth compressing.
 const COMPRESSED_FROM_BYTES: usize = 1 << 10;
 const PREFIX: &str = "zstd:";

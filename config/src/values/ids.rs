@@ -154,9 +154,6 @@ impl TenantId {
     /// The longest tenant id, in bytes.
     pub const LEN_BYTES_MAX: usize = 128;
 
-    /// Names extended IDs in messages.
-    pub const EXTENDED: &str = "tenant IDs with spaces or non-ASCII characters";
-
     /// # Errors
     /// [`BadName`] if `text` breaks the rule above.
     pub fn parse(text: &str) -> Result<Self, BadName> {
@@ -167,11 +164,6 @@ impl TenantId {
         }
         let expected = "1 to 128 bytes without control characters, and without a space at either end";
         Err(BadName { found: text.to_owned(), expected })
-    }
-
-    /// Whether it has more than visible ASCII.
-    pub fn is_extended(&self) -> bool {
-        !self.0.bytes().all(|byte| byte.is_ascii_graphic())
     }
 
     pub fn as_str(&self) -> &str {
@@ -248,11 +240,8 @@ mod tests {
 
     #[test]
     fn a_tenant_id_may_be_a_company_name() {
-        for (text, is_extended) in
-            [("a+b&c", false), ("Acme Ltd", true), ("Zoé GmbH", true), ("株式会社", true)]
-        {
-            let id = TenantId::parse(text).expect(text);
-            assert_eq!((id.as_str(), id.is_extended()), (text, is_extended));
+        for text in ["a+b&c", "Acme Ltd", "Zoé GmbH", "株式会社"] {
+            assert_eq!(TenantId::parse(text).expect(text).as_str(), text);
         }
         for text in ["", " a", "a\u{a0}", "a\tb", "a\nb", "a\u{202e}b", "\u{feff}a", "é".repeat(65).as_str()]
         {

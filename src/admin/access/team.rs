@@ -169,7 +169,7 @@ const SHARES: [(&str, usize); 6] = [
     ("upstreams", 250),
     ("regular expressions", 250),
     ("claims that select a route or upstream", 8),
-    ("bytes of configuration", state::stored_json::PLAIN_BYTES_MAX / 4),
+    ("bytes of configuration", 512 << 10),
     ("distinct CEL expressions", ExpressionSource::ALL_MAX / 4),
 ];
 
