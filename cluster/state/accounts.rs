@@ -82,6 +82,8 @@ mod usage;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use config::protocol::{Feature, ProtocolVersion};
+
 use self::absences::Absences;
 use self::account::{Account, Lease};
 pub(crate) use self::balance::{Balance, Position};
@@ -161,6 +163,8 @@ pub struct Accounts {
     /// A clone of the state's index, while there are quotas. Empty before protocol 11.
     tenants: TenantIndex,
     replay: Replay,
+    /// Whether the rule of [`Feature::ClosedPeriodTerms`] applies. It is derived, and not stored.
+    ignores_obsolete_closures: bool,
 }
 
 impl Accounts {
@@ -172,6 +176,11 @@ impl Accounts {
     /// Whether a quota has no draws, like concurrency limits and credit.
     pub(crate) fn needs_leases(&self, limit: LimitId) -> bool {
         self.quotas.get(limit).is_some_and(|quota| !quota.has_draws())
+    }
+
+    /// Must follow every change of the protocol, and a restoration.
+    pub(crate) fn follow_protocol(&mut self, protocol: u16) {
+        self.ignores_obsolete_closures = self.version > 0 && protocol.supports(Feature::ClosedPeriodTerms);
     }
 
     pub(crate) fn constrained_version(&self) -> u64 {
@@ -429,9 +438,11 @@ impl State {
     pub(crate) fn accounts_mut(&mut self) -> &mut Accounts {
         let old_rules = self.old_rules();
         let secret = self.secret();
+        let protocol = self.protocol();
 
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
+        accounts.follow_protocol(protocol);
         accounts.adopt(old_rules, secret);
         accounts
     }

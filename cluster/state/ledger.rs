@@ -92,6 +92,9 @@ pub struct Ledger {
     pub(super) tally: Tally,
     pub(super) sweep: Sweep,
     pub(super) client_keys: ClientKeys,
+    /// Whether a removed quota keeps the own limits that the configuration loses with it. It follows from the
+    /// protocol, and is not stored.
+    pub(super) keeps_lost_limits: bool,
 }
 
 impl Default for Ledger {
@@ -117,6 +120,7 @@ impl Ledger {
             tally: Tally::default(),
             sweep: Sweep::default(),
             client_keys: ClientKeys::default(),
+            keeps_lost_limits: false,
         }
     }
 
@@ -181,6 +185,10 @@ impl Ledger {
         let is_added = self.tables.push(self.cluster_time, limits, nodes);
         if !is_added {
             return;
+        }
+
+        if self.keeps_lost_limits {
+            self.tables.keep_lost_limits(&changed_tenants);
         }
 
         self.default_buckets.create_missing(&self.tables, self.cluster_time, &changed_tenants);

@@ -79,6 +79,7 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 pub use config::protocol::PROTOCOL_MIN;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Limit;
 
 use self::command::{
@@ -244,6 +245,14 @@ impl State {
         self.protocol = self.protocol.max(Some(protocol));
         self.convert_old_data(previous);
         self.derive_client_keys();
+        self.derive_rules();
+    }
+
+    /// Must follow every change of the protocol, and a restoration.
+    fn derive_rules(&mut self) {
+        let protocol = self.protocol();
+        self.ledger.keeps_lost_limits = protocol.supports(Feature::RemovedQuotaLimits);
+        Arc::make_mut(&mut self.records.accounts).follow_protocol(protocol);
     }
 
     /// Must follow every change of the configuration or the protocol.

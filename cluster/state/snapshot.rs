@@ -250,6 +250,7 @@ impl StateBuilder {
         state.ledger.add_missing_default_buckets();
         state.restore_directory();
         state.derive_client_keys();
+        state.derive_rules();
         state.restore_account_tenants();
         Ok(state)
     }

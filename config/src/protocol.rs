@@ -33,6 +33,10 @@ macro_rules! features {
 features! {
     /// An idempotency record tells a retry with other credentials from another request.
     IdempotencyCredentials: 12,
+    /// A late first report for a closed period is always billed under the terms at the closure.
+    ClosedPeriodTerms: 12,
+    /// A removed rate limit keeps the own limits that tenants had for it in the configuration.
+    RemovedQuotaLimits: 12,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -195,7 +195,12 @@ impl Accounts {
 
         // The overrides have recorded the changes before the protocol switch, and all closures.
         let Some(end) = quota.bounds(id).end() else { return terms };
-        let lacks_timeline = |period| references.closure(key.tenant, period).is_none();
+        // A closed period ends after the minute of its closure, so the closure can be obsolete before the period
+        // is settled. The timeline then no longer gives the terms before it.
+        let lacks_timeline = |period| match references.closure(key.tenant, period) {
+            Some(closure) => self.ignores_obsolete_closures && closure <= obsolete,
+            None => true,
+        };
         if let Some(recorded) = quota.overrides.of(key.tenant).recorded_terms(end, lacks_timeline) {
             let has_key_limit = key_limit_after(quota, references, key, serial).is_some();
             terms =

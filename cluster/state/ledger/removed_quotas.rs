@@ -29,7 +29,8 @@ const LEASES_EXPIRE_NS: u64 = 60_000_000_000;
 pub(crate) struct RemovedQuota {
     /// For keys without a tenant limit.
     pub limit: Limit,
-    /// The limits of its plans, by hash. Before protocol 11, those of its tenants and API keys.
+    /// The limits of its plans and of the tenants in the configuration, by hash.
+    /// Before protocol 11, those of its tenants and API keys.
     pub tenants: BTreeMap<u64, Limit>,
     /// Set if it finds the other limits in the tenants' records, which hold them by this name.
     pub name: Option<QuotaName>,

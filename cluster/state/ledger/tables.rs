@@ -22,7 +22,7 @@ use config::quota::Limit;
 use super::bucket::{Bucket, Tally};
 use super::draws::{DrawVersion, draw_size};
 use super::limit_change::{self, ChangeRule};
-use super::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
+use super::limits::{Class, EffectiveLimits, LimitChanges, TenantLimitKey};
 use super::references::TenantSettings;
 use super::removed_quotas::RemovedQuotas;
 use super::rules::{Rule, holds};
@@ -186,6 +186,24 @@ impl Tables {
         let rule = newest.rule;
         self.0.push(Table { revision, from, limits, nodes, expired: Vec::new(), rule, removed, era });
         true
+    }
+
+    /// Copies own limits to the quotas that the newest table has removed. The configuration cannot have a limit
+    /// for a quota that it lacks, so its tenants lose theirs in the same change.
+    ///
+    /// - `changed`: the tenants whose settings differ between the last two tables.
+    pub(super) fn keep_lost_limits(&mut self, changed: &[TenantLimitKey]) {
+        let [.., before, newest] = self.0.as_mut_slice() else { return };
+        for &(id, tenant) in changed {
+            let is_removed_now = before.limits.has(id) && !newest.limits.has(id);
+            if is_removed_now
+                && before.settings((id, tenant)).has_own_limit()
+                && let Some(limit) = before.limits.limit(Class::Tenant(tenant).key(id))
+                && let Some(quota) = newest.removed.get_mut(id)
+            {
+                quota.tenants.insert(tenant, limit);
+            }
+        }
     }
 
     /// Adds a table with the same limits, and with another rule or fewer removed quotas.
