@@ -226,12 +226,11 @@ fn a_node_opens_the_data_of_every_older_version() {
     if let Ok(name) = std::env::var("KEEP") {
         keep(&name);
     }
-    let versions: Vec<_> = std::fs::read_dir(kept()).expect("there are some").collect();
+    let folders = std::fs::read_dir(kept()).expect("there are some").map(|it| it.expect("readable").path());
+    let versions: Vec<_> = folders.filter(|folder| folder.join("data").exists()).collect();
     assert!(versions.len() >= 12, "only {} versions were kept", versions.len());
 
     for version in versions {
-        let version = version.expect("readable").path();
-
         // given a node on the disk that an older version left when it was killed
         let mut cluster = on_disk(&version);
         cluster.start_node(0);
