@@ -10,6 +10,8 @@ mod failover;
 mod graceful_shutdown;
 mod members;
 mod non_voters;
+#[cfg(target_os = "linux")] // the peers use further loopback addresses
+mod old_clusters;
 mod paused_node;
 mod quorum_loss;
 mod recovery;
