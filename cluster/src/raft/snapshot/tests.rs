@@ -157,6 +157,17 @@ fn intact_records_of_a_newer_format_are_not_damage() {
 }
 
 #[test]
+fn another_format_is_damage_in_every_record_but_the_first() {
+    let error_kinds = [0, 1].map(|number| {
+        let mut records = records(&content(3));
+        records[number][1] ^= 2;
+        read(&records, CHUNK_BYTES).err().map(|error| error.kind())
+    });
+
+    assert_eq!(error_kinds, [Some(io::ErrorKind::Unsupported), Some(io::ErrorKind::InvalidData)]);
+}
+
+#[test]
 fn a_file_round_trips_in_chunks_of_any_size() {
     let content = content(3000);
     let records = records(&content);
