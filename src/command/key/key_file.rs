@@ -16,6 +16,8 @@ use super::scopes;
 /// These are [`simplified`], so `Expires At` is `expires_at` too.
 const REQUIRED_COLUMNS: [&str; 3] = ["name", "tenant", "sha256"];
 const OPTIONAL_COLUMNS: [&str; 2] = ["scopes", "expiresat"];
+/// Free text for people, which an API key has no place for.
+const IGNORED_COLUMNS: [&str; 6] = ["comment", "comments", "description", "note", "notes", "remarks"];
 
 /// No error quotes a row, which may have a secret in place of its hash.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +26,9 @@ pub(super) enum KeyFileError {
     Syntax(Box<Diagnostic>),
     #[error("The file needs a header row with the columns name, tenant and sha256.")]
     Header,
-    #[error("The column {0:?} is unknown or repeated. The optional columns are scopes and expires_at.")]
+    #[error(
+        "The column {0:?} is unknown or repeated. The optional columns are scopes, expires_at and notes."
+    )]
     Column(String),
     #[error("row {row} has more cells than the header row. Quote a cell that contains the separator.")]
     ExtraCell { row: u64 },
@@ -81,7 +85,8 @@ fn read_header(cells: &[Cell]) -> Result<Vec<String>, KeyFileError> {
 
     let mut unused = BTreeSet::from_iter(REQUIRED_COLUMNS.into_iter().chain(OPTIONAL_COLUMNS));
     for (column, cell) in columns.iter().zip(cells) {
-        if !column.is_empty() && !unused.remove(column.as_str()) {
+        let is_ignored = column.is_empty() || IGNORED_COLUMNS.contains(&column.as_str());
+        if !is_ignored && !unused.remove(column.as_str()) {
             return Err(KeyFileError::Column(cell.text.clone()));
         }
     }
@@ -133,6 +138,13 @@ mod tests {
 
     fn parsed(text: &str) -> Result<Vec<HashedKey>, KeyFileError> {
         parse(&text.replace("HASH", &"a".repeat(63))).map(|file| file.keys)
+    }
+
+    #[test]
+    fn a_column_with_notes_is_ignored() {
+        let keys = parsed("name,tenant,Remarks,sha256\nci,acme,for the build,HASH1\n").expect("it is valid");
+
+        assert_eq!((keys[0].name.as_str(), keys[0].tenant.as_deref()), ("ci", Some("acme")));
     }
 
     #[test]
