@@ -109,13 +109,7 @@ use self::revisions::{RevisionHistory, RevisionNote};
 use self::tenant_index::TenantIndex;
 use crate::secret::SecretKey;
 
-/// The part of a limit that each node has under protocols 2 to 8.
-pub mod allowance {
-    pub use crate::members::NODES_MAX;
-    pub use crate::migration::allowances::allowance;
-}
-
-/// The newest protocol that this build supports. [`Feature`](config::protocol::Feature) lists what it adds.
+/// The newest protocol that this build supports. [`Feature`] lists what it adds.
 pub const PROTOCOL_MAX: u16 = 12;
 
 /// Advice for a feature that the cluster's protocol does not support yet.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::ids::NodeName;
-use state::allowance::NODES_MAX;
 use state::codec;
 use state::codec::CodecError;
 use state::command::{Command, Member, Outcome};
 use state::ids::RaftId;
+use state::members::NODES_MAX;
 use state::members::{MemberChange, VOTERS_MAX};
 use state::times::FAILOVER_MAX;
 use tokio::time::{Instant, sleep, timeout};

@@ -86,11 +86,6 @@ impl ReportItem {
 }
 
 impl Accounts {
-    /// Whether reports can have [`ReportItem::waived`].
-    pub fn has_waivers(&self) -> bool {
-        self.has_waivers
-    }
-
     pub(super) fn forgives_crashes(&self, quota: LimitId) -> bool {
         self.quotas.get(quota).is_some_and(|quota| is_forgiving(&quota.definition))
     }

@@ -7,12 +7,12 @@ use super::ideal::IdealBucket;
 use super::log::{Entry, Log};
 use super::node::{Node, ReplicaReading, ReportKind};
 use super::{KEY, OverAdmission, TICK_NS, hash};
-use crate::allowance::allowance;
 use crate::command::Register;
 use crate::draws::{DrawReport, draw_size};
 use crate::ids::{ClusterTime, RaftId, Revision, SessionId, Tokens};
 use crate::ledger::Ledger;
 use crate::limits::EffectiveLimits;
+use crate::migration::allowances::allowance;
 
 /// The cluster at the start, and how often each event may still occur.
 #[derive(Clone, Copy, Debug, Hash)]
