@@ -232,7 +232,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let create = |name: &str, len: usize| {
             let path = folder.path().join(name);
-            std::fs::File::create(&path).and_then(|file| file.set_len(len as u64)).expect("a sparse file");
+            std::fs::write(&path, "#".repeat(len)).expect("a writable folder");
             path
         };
         let large = create("large.txt", bounded_read::BYTES_MAX + 1);

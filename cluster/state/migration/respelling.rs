@@ -153,7 +153,7 @@ upstreams:
     «retry_budget|retries_share»: 30%   # retries_share: 20% was too low
     # resolve_every: 1s
     "«dns_refresh_interval|resolve_every»": 9s
-  permission: {endpoints: {url: "http://c:1", '«backup|standby»': false}}
+  permission: {endpoints: [{url: "http://c:1", '«backup|standby»': false}]}
 issuers:
   main:
     issuer: main

@@ -166,10 +166,10 @@ fn a_removed_quota_keeps_the_own_limits_that_the_configuration_has_lost_with_it(
     assert_eq!(levels_after_a_rollback(Cluster::bootstrapped()), [220, 400]);
 }
 
-/// Two entries of the configuration have a limit of 300, of which the first has spent 200. Returns their levels
+/// Two entries of the configuration have a limit of 300, and one has spent 200. Returns their levels
 /// when the quota returns after two days, with limits of 400.
 pub(super) fn levels_after_a_rollback(cluster: Cluster) -> [i64; 2] {
-    let with_own = |own| document(monthly(30), &[("paid", monthly(own)), ("idle", monthly(own))]);
+    let with_own = |own| document(monthly(30), &[("idle", monthly(own)), ("paid", monthly(own))]);
     let mut rig = Rig::configured(cluster, monthly(30));
     rig.apply(0, &with_own(300));
     rig.spend(0, "paid", 200);

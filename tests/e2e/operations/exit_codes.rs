@@ -119,7 +119,9 @@ fn a_slow_call_prints_what_it_is_waiting_for() {
 
     // and continues when the response arrives
     stream
-        .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 29\r\n\r\n{\"revision\":1,\"revisions\":[]}")
+        .write_all(
+            b"HTTP/1.1 200 OK\r\ncontent-length: 43\r\n\r\n{\"revision\":1,\"quorum\":true,\"revisions\":[]}",
+        )
         .expect("it still waits");
     lines.read_to_string(&mut message).expect("it can be read");
     assert!(command.wait().expect("it ends").success(), "{message}");

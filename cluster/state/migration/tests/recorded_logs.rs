@@ -26,8 +26,7 @@ impl RecordedEntry {
         let [index, term, digest, outcome, hex] = Vec::from_iter(line.split(' '))[..] else {
             panic!("a line has five fields: {line}");
         };
-        let byte = |start| u8::from_str_radix(&hex[start..start + 2], 16).expect("a hex byte");
-        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let bytes = data_encoding::HEXLOWER.decode(hex.as_bytes()).expect("hexadecimal");
 
         Self {
             index: index.parse().expect("an index"),

@@ -118,8 +118,8 @@ routes: [{name: api, match: {path: /}, upstream: api, access: {api_keys: true}}]
 /// A ledger in which each node has a holder.
 fn with_holders(protocol: u16, nodes: usize, quotas: &str) -> Ledger {
     let mut ledger = Ledger::with_protocol(protocol, nodes, quotas);
-    for node in ledger.nodes.clone() {
-        ledger.commit(None, vec![AccountCommand::Register(Registration { node, nonce: 1, replaces: None })]);
+    for (nonce, node) in (1..).zip(ledger.nodes.clone()) {
+        ledger.commit(None, vec![AccountCommand::Register(Registration { node, nonce, replaces: None })]);
     }
     ledger
 }
