@@ -6,8 +6,8 @@
 //! `peer::message` freeze the format, so that a maintained implementation can replace bincode.
 //!
 //! Records on disk have a frame around them: `magic, format, kind, length, payload, crc32`. Only a broken
-//! frame is damage. A record with another frame format, or with a valid checksum and contents that cannot be
-//! decoded, was written by another version.
+//! frame is damage. Every format keeps the length and the checksum in their places, so a record with a valid
+//! checksum and another format, or with contents that cannot be decoded, was written by another version.
 
 use bincode::config::{self, Configuration};
 use bincode::error::DecodeError;
@@ -159,22 +159,19 @@ fn check_len(len: usize) -> Result<u32, CodecError> {
 /// # Errors
 /// [`CodecError`] if the header is invalid or the length exceeds the limit.
 pub fn record_len(begin: &[u8]) -> Result<Option<usize>, CodecError> {
-    let Some([magic, format, _, _, l0, l1, l2, l3]) = begin.first_chunk::<HEAD>() else { return Ok(None) };
-    check_header(*magic, *format)?;
+    let Some([magic, _, _, _, l0, l1, l2, l3]) = begin.first_chunk::<HEAD>() else { return Ok(None) };
+    check_magic(*magic)?;
     let len = u32::from_le_bytes([*l0, *l1, *l2, *l3]) as usize;
     check_len(len)?;
     Ok(Some(HEAD + len + CRC))
 }
 
-fn check_header(magic: u8, format: u8) -> Result<(), CodecError> {
+fn check_magic(magic: u8) -> Result<(), CodecError> {
     if magic != MAGIC {
         return Err(CodecError::Frame {
             found: format!("magic {magic:#x}"),
             wanted: format!("magic {MAGIC:#x}"),
         });
-    }
-    if format != FORMAT {
-        return Err(CodecError::UnknownFormat(format));
     }
     Ok(())
 }
@@ -194,11 +191,14 @@ pub fn open(kind: Kind, record: &[u8]) -> Result<&[u8], CodecError> {
     let [magic, format, k0, k1, l0, l1, l2, l3] = *head else {
         return frame(format!("a header of {} bytes", head.len()), HEAD.to_string());
     };
-    check_header(magic, format)?;
+    check_magic(magic)?;
     let found = crc32fast::hash(body);
     let stored = u32::from_le_bytes(*crc);
     if found != stored {
         return frame(format!("checksum {found:#010x}"), format!("{stored:#010x}"));
+    }
+    if format != FORMAT {
+        return Err(CodecError::UnknownFormat(format));
     }
     if u16::from_le_bytes([k0, k1]) != kind as u16 {
         return frame(format!("kind {}", u16::from_le_bytes([k0, k1])), format!("{kind:?}"));
@@ -244,7 +244,18 @@ mod tests {
     }
 
     #[test]
-    fn a_record_with_one_flipped_bit_is_refused() {
+    fn an_intact_record_of_another_format_is_not_damage() {
+        let mut record = seal(Kind::Entry, b"payload").expect("short");
+        record.truncate(record.len() - CRC);
+        record[1] = FORMAT + 1;
+        record.extend(crc32fast::hash(&record).to_le_bytes());
+
+        assert_eq!(record_len(&record), Ok(Some(record.len())));
+        assert_eq!(open(Kind::Entry, &record), Err(CodecError::UnknownFormat(FORMAT + 1)));
+    }
+
+    #[test]
+    fn a_record_with_one_flipped_bit_is_damage() {
         // given a record
         let record = seal(Kind::Entry, b"payload").expect("short");
         assert_eq!(open(Kind::Entry, &record), Ok(&b"payload"[..]));
@@ -252,7 +263,7 @@ mod tests {
         for bit in 0..record.len() * 8 {
             let mut damaged = record.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(Kind::Entry, &damaged).is_err(), "bit {bit}");
+            assert!(open(Kind::Entry, &damaged).is_err_and(|error| error.is_damage()), "bit {bit}");
         }
         // and it does not open as another kind, or truncated
         assert!(open(Kind::Vote, &record).is_err());

@@ -116,9 +116,7 @@ impl Decoder {
     }
 
     fn unreadable(&self, why: &CodecError) -> io::Error {
-        // All records of a file have the same format, so only the first can have a newer one.
-        let changes_format = self.number > 0 && matches!(why, CodecError::UnknownFormat(_));
-        if why.is_damage() || changes_format { self.damaged(why) } else { self.unsupported(why) }
+        if why.is_damage() { self.damaged(why) } else { self.unsupported(why) }
     }
 
     /// For records that are intact and in order.

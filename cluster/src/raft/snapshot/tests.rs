@@ -157,17 +157,6 @@ fn intact_records_of_a_newer_format_are_not_damage() {
 }
 
 #[test]
-fn another_format_is_damage_in_every_record_but_the_first() {
-    let error_kinds = [0, 1].map(|number| {
-        let mut records = records(&content(3));
-        records[number][1] ^= 2;
-        read(&records, CHUNK_BYTES).err().map(|error| error.kind())
-    });
-
-    assert_eq!(error_kinds, [Some(io::ErrorKind::Unsupported), Some(io::ErrorKind::InvalidData)]);
-}
-
-#[test]
 fn a_file_round_trips_in_chunks_of_any_size() {
     let content = content(3000);
     let records = records(&content);
@@ -209,22 +198,11 @@ fn members_and_operations_round_trip() {
 
 #[test]
 fn any_flipped_bit_is_noticed() {
-    let records = records(&content(40));
-    let whole = records.concat();
-    let mut start = 0;
-    let mut format_bytes = Vec::new();
-    for record in &records {
-        format_bytes.push(start + 1);
-        start += record.len();
-    }
+    let whole = records(&content(40)).concat();
     for bit in 0..whole.len() * 8 {
         let mut damaged = whole.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        if format_bytes.contains(&(bit / 8)) {
-            unsupported(&[damaged]);
-        } else {
-            refused(&[damaged]);
-        }
+        refused(&[damaged]);
     }
 }
 
