@@ -164,7 +164,7 @@ pub struct Accounts {
     tenants: TenantIndex,
     replay: Replay,
     /// Whether the rule of [`Feature::ClosedPeriodTerms`] applies. It is derived, and not stored.
-    ignores_obsolete_closures: bool,
+    keeps_closed_terms: bool,
 }
 
 impl Accounts {
@@ -180,7 +180,7 @@ impl Accounts {
 
     /// Must follow every change of the protocol, and a restoration.
     pub(crate) fn follow_protocol(&mut self, protocol: u16) {
-        self.ignores_obsolete_closures = self.version > 0 && protocol.supports(Feature::ClosedPeriodTerms);
+        self.keeps_closed_terms = self.version > 0 && protocol.supports(Feature::ClosedPeriodTerms);
     }
 
     pub(crate) fn constrained_version(&self) -> u64 {

@@ -48,7 +48,9 @@ impl Replay {
     }
 
     /// Must follow every complete pass of the sweep.
-    pub fn finish_pass(&mut self, settled_until: Minute) {
+    ///
+    /// - `unneeded_until`: no late first report depends on a value that was replaced by this minute.
+    pub fn finish_pass(&mut self, unneeded_until: Minute) {
         let horizon = &mut self.horizon;
         if horizon.awaits_history {
             return;
@@ -58,7 +60,7 @@ impl Replay {
         }
 
         horizon.swept = horizon.before_pass.serial;
-        if horizon.before_pass.minute <= settled_until {
+        if horizon.before_pass.minute <= unneeded_until {
             horizon.obsolete = horizon.swept;
         }
         horizon.before_pass = horizon.latest;
@@ -195,12 +197,7 @@ impl Accounts {
 
         // The overrides have recorded the changes before the protocol switch, and all closures.
         let Some(end) = quota.bounds(id).end() else { return terms };
-        // A closed period ends after the minute of its closure, so the closure can be obsolete before the period
-        // is settled. The timeline then no longer gives the terms before it.
-        let lacks_timeline = |period| match references.closure(key.tenant, period) {
-            Some(closure) => self.ignores_obsolete_closures && closure <= obsolete,
-            None => true,
-        };
+        let lacks_timeline = |period| references.closure(key.tenant, period).is_none();
         if let Some(recorded) = quota.overrides.of(key.tenant).recorded_terms(end, lacks_timeline) {
             let has_key_limit = key_limit_after(quota, references, key, serial).is_some();
             terms =

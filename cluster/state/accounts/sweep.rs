@@ -191,7 +191,9 @@ impl Accounts {
         let recorded_until = self.sweep.final_until;
         self.sweep.final_until = self.settled_until();
 
-        self.replay.finish_pass(self.settled_until());
+        // A period that is closed at 10:00:20 ends at 10:01, and needs the values that the rest of 10:00 replaces.
+        let closing_minutes = Minute::from(self.keeps_closed_terms);
+        self.replay.finish_pass(self.settled_until().saturating_sub(closing_minutes));
         self.forget_crashed_holders(recorded_until);
         self.forget_removed_quotas();
     }

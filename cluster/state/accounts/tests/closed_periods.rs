@@ -71,6 +71,35 @@ pub(super) fn late_first_row(mut ledger: Ledger, other_reports: usize) -> UsageR
 }
 
 #[test]
+fn a_late_first_report_is_billed_under_the_limit_that_its_api_key_had_at_the_closure() {
+    for (before, after, expected) in [(Some(7), Some(3), 7), (Some(7), None, 7), (None, Some(3), 5000)] {
+        let row = late_first_row_of_api_key(selling(PER_CLIENT), before, after);
+        assert_eq!(row.limit, Some(expected), "from {before:?} to {after:?}");
+    }
+}
+
+pub(super) const PER_CLIENT: &str = "q: {key: [tenant, client], limit: 99, period: month}";
+
+/// The row of an API key whose own limit changes between a closure and its first report.
+pub(super) fn late_first_row_of_api_key(
+    mut ledger: Ledger,
+    before: Option<u64>,
+    after: Option<u64>,
+) -> UsageRow {
+    ledger.set("plan: pro");
+    ledger.create_key("ci", "acme");
+    ledger.limit_key("ci", "q", before);
+    let id = ledger.accounts().current_usage(ledger.client_key("q", "acme", "ci")).expect("a row").id;
+
+    close(&mut ledger, "a", "plan: pro");
+    ledger.limit_key("ci", "q", after);
+    (0..3).for_each(|_| ledger.report(0, Vec::new()));
+
+    ledger.report(0, vec![ReportItem { used: 1, ..ReportItem::empty(id) }]);
+    ledger.stored(id).expect("it is booked")
+}
+
+#[test]
 fn a_repeated_id_closes_nothing_and_restores_no_settings() {
     let mut ledger = selling(MONTHLY);
     close(&mut ledger, "a", "plan: pro");

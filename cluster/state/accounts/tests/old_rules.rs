@@ -4,7 +4,7 @@
 mod same_bills;
 
 use super::bills::is_final_with_a_place_in_the_queue;
-use super::closed_periods::late_first_row;
+use super::closed_periods::{PER_CLIENT, late_first_row, late_first_row_of_api_key};
 use super::grants::CREDIT;
 use super::history::hourly;
 use super::references::{PER_CLIENT, create_keys_with_limits, keys_without_their_limit};
@@ -144,9 +144,12 @@ fn before_protocol_9_a_place_in_the_queue_keeps_its_bill_open() {
 
 /// Nodes of two releases must reach the same state, so protocol 11 keeps this defect.
 #[test]
-fn protocol_11_can_bill_a_late_first_report_under_the_plan_after_a_closure() {
+fn protocol_11_can_bill_a_late_first_report_under_the_terms_after_a_closure() {
     let limit = |other_reports| late_first_row(with_plans(PROTOCOL_11, MONTHLY), other_reports).limit;
     assert_eq!([0, 3].map(limit), [Some(5000), Some(10)]);
+
+    let row = late_first_row_of_api_key(with_plans(PROTOCOL_11, PER_CLIENT), Some(7), Some(3));
+    assert_eq!(row.limit, Some(3));
 }
 
 #[test]
