@@ -38,9 +38,12 @@ impl ContractFile {
         let bundle = Bundle::read(path, &|path| bounded_read::string(path), &mut findings)
             .map_err(|source| ContractError::Unreadable { path: path.to_owned(), source })?;
         match CompiledContract::compile(&bundle.document, bundle.document.to_string(), &mut findings) {
-            Some(compiled) => {
-                Ok(Self { bundle, compiled, has_mistakes: findings.is_lenient, warnings: findings.warnings })
-            }
+            Some(compiled) => Ok(Self {
+                bundle,
+                compiled,
+                has_mistakes: findings.has_mistakes,
+                warnings: findings.warnings,
+            }),
             None => {
                 Err(ContractError::Invalid { diagnostics: bundle.render(Severity::Error, &findings.errors) })
             }

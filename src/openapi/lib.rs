@@ -82,7 +82,7 @@ pub struct Findings {
     /// Mostly the parts of the document that requests are not validated against.
     pub warnings: Vec<Finding>,
     /// Whether a warning is about a mistake in the document, such as a misspelled reference.
-    pub is_lenient: bool,
+    pub has_mistakes: bool,
 }
 
 impl Findings {
@@ -106,7 +106,7 @@ impl Findings {
     /// Warns of a mistake in the document. Each one keeps its position, because the author has to correct
     /// each.
     fn tolerated(&mut self, pointer: &str, message: impl Into<String>) {
-        self.is_lenient = true;
+        self.has_mistakes = true;
         let finding = Finding { pointer: pointer.to_owned(), message: message.into(), repeats: 0 };
         if self.warnings.len() <= DIAGNOSTICS_MAX && !self.warnings.contains(&finding) {
             self.warnings.push(finding);

@@ -389,7 +389,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
             Some(pattern::normalize(text)).filter(|normal| Matcher::new(normal).is_some())
         });
         if normal.is_none() && needs_backtracking(text) {
-            findings.is_lenient |= !at.value.is_string();
+            findings.has_mistakes |= !at.value.is_string();
             findings.warning(&at.pointer, "A pattern with look-around or back-references is not validated.");
         } else if normal.is_none() {
             let message = format!(
@@ -476,7 +476,7 @@ fn assertion(
         }
         Err(Some(expected)) => findings.skipped(at, expected),
         Err(None) if keyword == "format" => {
-            findings.is_lenient |= !at.value.is_string();
+            findings.has_mistakes |= !at.value.is_string();
             findings.warning(&at.pointer, format!("The format {} is not validated.", describe(at.value)));
         }
         Err(None) => {

@@ -175,7 +175,7 @@ fn a_stray_key_under_content_is_ignored_with_a_warning() {
         let contract = contract.expect("it compiles");
 
         assert!(findings.warnings[0].message.contains("expected a media type"), "{findings:?}");
-        assert!(findings.is_lenient);
+        assert!(findings.has_mistakes);
         let check = contract.operations()[0].body_check(&json).expect("JSON is accepted");
         assert_eq!(check.is_some(), is_validated, "{content}");
     }
