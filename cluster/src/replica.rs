@@ -18,7 +18,7 @@
 //! accounts          the handle's methods for accounts
 //! account_rpc       account commands to the leader
 //! non_voter_access  the RPCs that a non-voter may send
-//! tenant_update     forwards a partial update of a tenant
+//! tenant_update     a partial update of a tenant, as the previous release forwards it
 //! view_age          the age of the view across restarts
 //! stalled_disk      notices a disk that hangs
 //! ```
@@ -71,7 +71,7 @@ use state::proposal::ProposeError;
 use state::replica::LedgerReplica;
 use state::revisions::RevisionNote;
 use state::stored_json;
-use state::tenants::{TenantUpdate, TenantsChange};
+use state::tenants::TenantsChange;
 use state::view::{Serving, View};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -564,14 +564,6 @@ impl Replica {
     /// See [`ProposeError`].
     pub async fn change_tenants(&self, change: TenantsChange) -> Result<Applied, ProposeError> {
         self.propose(|reply| Request::Tenants(change, reply)).await
-    }
-
-    /// Like [`Replica::change_tenants`], but the leader merges the update into the tenant's current settings.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
-    pub async fn update_tenant(&self, update: TenantUpdate) -> Result<Applied, ProposeError> {
-        self.propose(|reply| Request::TenantUpdate(update, reply)).await
     }
 
     /// Sends a query to the admin API of every other member, and returns each member's name with its

@@ -40,7 +40,7 @@ use crate::command::{ConfigChange, ConfigChangeError, Register, Stamped, Stamped
 use crate::draws::{DrawReport, ReportPace};
 use crate::ids::{ClusterTime, RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
-use crate::tenants::{TenantWrite, TenantsError};
+use crate::tenants::{TenantsChange, TenantsError};
 use crate::times::{TICK, ns};
 use crate::{State, pipeline};
 
@@ -108,7 +108,7 @@ pub struct Lender {
     batches: BatchQueue,
     registers: VecDeque<(Ticket, Register)>,
     documents: VecDeque<(Ticket, ConfigChange)>,
-    tenants: VecDeque<(Ticket, TenantWrite)>,
+    tenants: VecDeque<(Ticket, TenantsChange)>,
     accounts: AccountQueue,
     reports: ReportQueue,
     /// The latest [`Lender::close`] took a change of the configuration or of tenants, so queued batches go
@@ -236,7 +236,7 @@ impl Lender {
     /// Queues a tenant change, which gets its reply once it is applied here. Replies immediately if the queue
     /// is full.
     #[must_use = "every ticket needs a reply"]
-    pub fn tenants(&mut self, ticket: Ticket, change: TenantWrite) -> Option<TicketReply> {
+    pub fn tenants(&mut self, ticket: Ticket, change: TenantsChange) -> Option<TicketReply> {
         if self.tenants.len() >= Self::CHANGES_MAX {
             return Some((ticket, Reply::Tenants(Err(ChangeError::NotProposed))));
         }

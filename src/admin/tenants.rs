@@ -24,7 +24,7 @@ use api::tenants::{
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use state::tenants::{Suspension, TenantWrite, TenantsChange};
+use state::tenants::{Suspension, TenantsChange};
 
 use self::context::TenantContext;
 use self::error::TenantError;
@@ -73,11 +73,11 @@ pub async fn update(
     TenantId::parse(&tenant)?;
     let is_dry_run = query.dry_run;
     let is_scheduled = query.at.is_some();
-    let (write, mut response) =
+    let (change, mut response) =
         offload(&admin, move |context| prepare::update(context, &tenant, patch, query)).await?;
 
     if !is_dry_run {
-        response.unconfirmed = commit(&admin, write).await?;
+        response.unconfirmed = commit(&admin, change).await?;
         response.set = if is_scheduled { 0 } else { 1 };
     }
     Ok(Json(response))
@@ -90,12 +90,12 @@ pub async fn delete(
     Query(query): Query<DryRunQuery>,
 ) -> Result<Json<TenantDeleted>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
-    let write = TenantWrite::Change(TenantsChange::Remove(vec![id.clone()]));
+    let change = TenantsChange::Remove(vec![id.clone()]);
     let now = admin.world.clock.wall();
     let report = offload(&admin, move |context| Ok(prepare::remove(context, &id, now))).await?;
 
     // The deletion is proposed regardless, because this node's view may lag.
-    let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, write).await? };
+    let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, change).await? };
     Ok(Json(TenantDeleted { tenant, warnings: report?.warnings, unconfirmed, ..Default::default() }))
 }
 
@@ -152,7 +152,7 @@ pub async fn suspend(
     let suspension = Suspension { reason };
     let unchanged = admin.replica.view().tenants.suspension(&id) == Some(&suspension);
     let warnings = Vec::from_iter(unchanged.then(|| format!("Tenant \"{id}\" was already suspended.")));
-    let unconfirmed = commit(&admin, TenantWrite::Change(TenantsChange::Suspend(id, suspension))).await?;
+    let unconfirmed = commit(&admin, TenantsChange::Suspend(id, suspension)).await?;
     Ok(Json(TenantStatusChanged { tenant, unchanged, warnings, unconfirmed, ..Default::default() }))
 }
 
@@ -168,7 +168,7 @@ pub async fn resume(
             "Tenant \"{id}\" was not suspended. `quorumgate tenant list` shows the suspended tenants."
         ));
     }
-    let unconfirmed = commit(&admin, TenantWrite::Change(TenantsChange::Resume(id))).await?;
+    let unconfirmed = commit(&admin, TenantsChange::Resume(id)).await?;
     Ok(Json(TenantStatusChanged { tenant, unchanged, warnings, unconfirmed, ..Default::default() }))
 }
 
@@ -180,7 +180,7 @@ pub async fn unschedule(
     let before = admin.replica.view().tenants.clone();
 
     // The cancellation is proposed regardless, because this node's view may lag.
-    let unconfirmed = commit(&admin, TenantWrite::Change(TenantsChange::Unschedule(id.clone()))).await?;
+    let unconfirmed = commit(&admin, TenantsChange::Unschedule(id.clone())).await?;
     if before.scheduled(&id).is_none() {
         return Err(TenantError::NotScheduled(id).into());
     }
@@ -204,11 +204,8 @@ async fn offload<T: Send + 'static>(
 }
 
 /// Returns the nodes that did not acknowledge the change.
-async fn commit(admin: &AdminState, write: TenantWrite) -> Result<Vec<String>, AdminRejection> {
-    let applied = match write {
-        TenantWrite::Change(change) => admin.replica.change_tenants(change).await,
-        TenantWrite::Update(update) => admin.replica.update_tenant(update).await,
-    };
+async fn commit(admin: &AdminState, change: TenantsChange) -> Result<Vec<String>, AdminRejection> {
+    let applied = admin.replica.change_tenants(change).await;
     let if_unknown = "Check the result with `quorumgate tenant show`.";
     Ok(applied.map_err(|error| AdminRejection::proposal(&error, if_unknown))?.unconfirmed)
 }

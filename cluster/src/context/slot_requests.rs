@@ -8,7 +8,7 @@ use state::draws::{DrawReport, ReportPace};
 use state::ids::{RaftId, Revision, SessionId};
 use state::leader::{AccountRequest, ChangeError};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
-use state::tenants::TenantWrite;
+use state::tenants::TenantsChange;
 
 /// Capacity of the slot's queue.
 pub(crate) const SLOT_QUEUE_MAX: usize = 256;
@@ -20,7 +20,7 @@ pub(crate) enum SlotRequest {
     Draws(RaftId, DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
     Register(Register, oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(ConfigChange, oneshot::Sender<Result<Revision, ChangeError>>),
-    Tenants(TenantWrite, oneshot::Sender<Result<u64, ChangeError>>),
+    Tenants(TenantsChange, oneshot::Sender<Result<u64, ChangeError>>),
     Accounts(AccountRequest, oneshot::Sender<Result<AccountOutcome, LeaseError>>),
 }
 

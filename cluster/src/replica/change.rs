@@ -16,13 +16,12 @@ use state::ids::Revision;
 use state::keyring::KeyringChange;
 use state::leader::ChangeError;
 use state::proposal::ProposeError;
-use state::tenants::{TenantUpdate, TenantWrite, TenantsChange};
+use state::tenants::TenantsChange;
 use state::view::NO_CLUSTER;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use world::BootNs;
 
-use super::tenant_update;
 use super::views::publish;
 use crate::context::Context;
 use crate::context::quorum::{PROBE_TIMEOUT, VIEW_LEASE, VIEW_LEASES_EXPIRE_AFTER};
@@ -53,7 +52,6 @@ pub(crate) enum Change {
     /// Appends an audit entry.
     Record(AuditEntry),
     Tenants(TenantsChange),
-    TenantUpdate(TenantUpdate),
     Contract(Arc<ContractChunk>),
     Certificates(CertificateChange),
     PurgeCache(Arc<CachePurge>),
@@ -66,12 +64,8 @@ pub(crate) enum Change {
 
 impl Change {
     fn is_conditional_update(&self) -> bool {
-        match self {
-            Self::Tenants(TenantsChange::Merge(updates)) => {
-                updates.iter().any(|update| update.expected.is_some())
-            }
-            change => matches!(change, Self::TenantUpdate(TenantUpdate { expected: Some(_), .. })),
-        }
+        let Self::Tenants(TenantsChange::Merge(updates)) = self else { return false };
+        updates.iter().any(|update| update.expected.is_some())
     }
 }
 
@@ -183,7 +177,6 @@ fn encode_request(change: &Change) -> (u16, Vec<u8>) {
         Change::Record(act) => (kind::RECORD, codec::encode(act)),
         Change::Keyring(change) => (kind::KEYRING, codec::encode(change)),
         Change::Tenants(change) => (kind::TENANTS, codec::encode(change)),
-        Change::TenantUpdate(update) => (kind::PEER_QUERY, tenant_update::encode(update.clone())),
         Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
         Change::EndpointSets { change, wait } => (kind::ENDPOINT_SETS, codec::encode(&(change, wait))),
         Change::Certificates(change) => (kind::CERTIFICATES, codec::encode(change)),
@@ -207,10 +200,7 @@ pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, c
             Ok(_) => Attempt::NotDone,
             Err(_) => Attempt::Unknown,
         },
-        Change::Tenants(change) => attempt_tenants(context, raft_node, TenantWrite::Change(change)).await,
-        Change::TenantUpdate(update) => {
-            attempt_tenants(context, raft_node, TenantWrite::Update(update)).await
-        }
+        Change::Tenants(change) => attempt_tenants(context, raft_node, change).await,
         Change::Record(act) => attempt_commit(context, raft_node, Command::Audit(act)).await,
         Change::Contract(chunk) if !chunk.is_within_limits() => {
             Attempt::Refused("the part of the contract exceeds the limits".to_owned())
@@ -382,7 +372,7 @@ fn not_changed(why: ChangeError) -> Attempt {
 }
 
 /// Goes through the leader slot, because new limits take effect at a timestamp.
-async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: TenantWrite) -> Attempt {
+async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: TenantsChange) -> Attempt {
     let (reply, response) = oneshot::channel();
     if raft_node.slot_requests.try_send(SlotRequest::Tenants(change, reply)).is_err() {
         return Attempt::NotDone;

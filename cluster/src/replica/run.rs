@@ -28,7 +28,7 @@ use state::keyring::KeyringChange;
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use state::proposal::ProposeError;
 use state::revisions::RevisionNote;
-use state::tenants::{TenantUpdate, TenantsChange};
+use state::tenants::TenantsChange;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use world::fatal::Fatal;
@@ -93,7 +93,6 @@ pub(crate) enum Request {
     },
     Keyring(KeyringChange, oneshot::Sender<Result<Applied, ProposeError>>),
     Tenants(TenantsChange, oneshot::Sender<Result<Applied, ProposeError>>),
-    TenantUpdate(TenantUpdate, oneshot::Sender<Result<Applied, ProposeError>>),
     Contract(Arc<ContractChunk>, oneshot::Sender<Result<Applied, ProposeError>>),
     Certificates(CertificateChange, oneshot::Sender<Result<Applied, ProposeError>>),
     EndpointSets {
@@ -389,7 +388,9 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Bootstrap(options, reply) => {
             let created = create::create_cluster(context, options).await;
             // The caller's next request must find the new cluster in the view.
-            if let Some(raft_node) = context.raft_node().filter(|_| created.is_ok()) {
+            if created.is_ok()
+                && let Some(raft_node) = context.raft_node()
+            {
                 views::publish(context, &raft_node, false);
             }
             drop(reply.send(created));
@@ -421,9 +422,6 @@ async fn work(context: &Arc<Context>, request: Request) {
         }
         Request::Tenants(change, reply) => {
             drop(reply.send(change::propose(context, Change::Tenants(change)).await));
-        }
-        Request::TenantUpdate(update, reply) => {
-            drop(reply.send(change::propose(context, Change::TenantUpdate(update)).await));
         }
         Request::Idempotency(change, reply) => {
             drop(reply.send(change::change_idempotency(context, change).await))
@@ -514,7 +512,6 @@ fn refuse(request: Request) {
         | Request::EndpointSets { reply, .. }
         | Request::PurgeCache(_, reply)
         | Request::Record(_, reply)
-        | Request::TenantUpdate(_, reply)
         | Request::Tenants(_, reply) => {
             drop(reply.send(Err(ProposeError::NoLeader)));
         }

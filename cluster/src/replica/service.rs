@@ -348,7 +348,7 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             codec::encode(&operations::serve(context, from, read(payload)?).await?)
         }
         kind::PEER_QUERY => match tenant_update::decode(payload) {
-            Some(update) => serve_change(context, Change::TenantUpdate(update)).await?,
+            Some(change) => serve_change(context, Change::Tenants(change)).await?,
             None => return query_admin_api(context, &from, payload).await,
         },
         kind::JWKS_REFRESH => context.jwks_refresh.serve().await,

@@ -1,23 +1,18 @@
-//! Forwards a partial update of a tenant to the leader.
-//!
-//! It has no message kind of its own, and travels as an admin API query, in JSON.
+//! A partial update of a tenant, as a node of the previous release forwards it: in an admin API query.
 
-use serde::{Deserialize, Serialize};
-use state::tenants::TenantUpdate;
+use serde::Deserialize;
+use state::tenants::{TenantUpdate, TenantsChange};
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Query {
     UpdateTenant(TenantUpdate),
 }
 
-pub(super) fn encode(update: TenantUpdate) -> Vec<u8> {
-    serde_json::to_vec(&Query::UpdateTenant(update)).expect("an update serializes to JSON")
-}
-
 /// `None` for any other query.
-pub(super) fn decode(query: &[u8]) -> Option<TenantUpdate> {
-    config::json::from_utf8(query).ok().map(|Query::UpdateTenant(update)| update)
+pub(super) fn decode(query: &[u8]) -> Option<TenantsChange> {
+    let Query::UpdateTenant(update) = config::json::from_utf8(query).ok()?;
+    Some(TenantsChange::Merge(vec![update]))
 }
 
 #[cfg(test)]
@@ -33,8 +28,10 @@ mod tests {
     );
 
     #[test]
-    fn an_update_keeps_its_encoding() {
-        assert_eq!(encode(decode(UPDATE.as_bytes()).expect("an update")), UPDATE.as_bytes());
+    fn an_update_of_the_previous_release_is_a_merge() {
+        let Some(TenantsChange::Merge(updates)) = decode(UPDATE.as_bytes()) else { panic!("no merge") };
+        let merged = serde_json::to_string(&updates[0]).expect("JSON");
+        assert_eq!(format!(r#"{{"update-tenant":{merged}}}"#), UPDATE);
     }
 
     #[test]

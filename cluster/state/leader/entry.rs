@@ -16,14 +16,14 @@ use crate::command::{Batch, ConfigChange, Register, Stamped};
 use crate::draws::DrawsChange;
 use crate::ids::{ClusterTime, Key, RaftId};
 use crate::lease::{LeaseError, LeaseRequest};
-use crate::tenants::{TenantWrite, TenantsChange};
+use crate::tenants::TenantsChange;
 use crate::times::{FAILOVER_MAX, ns};
 
 /// The requests that are taken from the queues for one entry. They are not validated yet.
 #[derive(Default)]
 struct Requests {
     document: Option<(Ticket, ConfigChange)>,
-    tenants: Option<(Ticket, TenantWrite)>,
+    tenants: Option<(Ticket, TenantsChange)>,
     registers: Vec<(Ticket, Register)>,
     batches: Vec<QueuedBatch>,
     accounts: Option<AccountsChange>,
@@ -245,11 +245,7 @@ impl Draft {
         self.pending.document = Some(ticket);
     }
 
-    fn add_tenant_change(&mut self, ticket: Ticket, write: TenantWrite) {
-        let change = match write {
-            TenantWrite::Change(change) => change,
-            TenantWrite::Update(update) => TenantsChange::Merge(vec![update]),
-        };
+    fn add_tenant_change(&mut self, ticket: Ticket, change: TenantsChange) {
         self.entry.tenants = Some(change);
         self.pending.tenants = Some(ticket);
     }

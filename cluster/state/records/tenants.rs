@@ -28,7 +28,7 @@ pub(crate) use self::pending_renames::PendingRenames;
 pub use self::status::{ScheduledChange, Suspension, TenantStatus};
 use self::timetable::Timetable;
 pub use self::timetable::{PeriodEndPass, Slot};
-pub use self::update::{TenantUpdate, TenantWrite};
+pub use self::update::TenantUpdate;
 use super::{EntryContext, Parts, Record};
 use crate::accounts::CloseError;
 use crate::digest::Digester;

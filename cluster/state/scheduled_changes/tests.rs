@@ -7,7 +7,7 @@ use crate::accounts::{AdjustmentKind, Label, Registration, Report, ReportItem, U
 use crate::clock::ClusterClock;
 use crate::command::{Command, Outcome};
 use crate::leader::{Lender, NextClose, Ticket};
-use crate::tenants::{ScheduledChange, TenantRecord, TenantUpdate, TenantWrite, TenantsChange};
+use crate::tenants::{ScheduledChange, TenantRecord, TenantUpdate, TenantsChange};
 use crate::tests::fixture::stamped;
 
 const DAY: Minute = 24 * 60;
@@ -255,7 +255,7 @@ fn a_new_leader_finishes_the_backlog_in_turns_with_tenant_changes() {
     let mut clock = ClusterClock::restarted(cluster.0.state.cluster_time(), 1, MonoNs(0));
     clock.lead(1, 1);
     for ticket in 0..2 {
-        let change = TenantWrite::Change(TenantsChange::Resume(id(TENANTS)));
+        let change = TenantsChange::Resume(id(TENANTS));
         assert_eq!(lender.tenants(Ticket(ticket), change), None);
     }
 

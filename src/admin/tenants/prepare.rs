@@ -8,9 +8,7 @@ use config::ids::{QuotaName, TenantId};
 use config::quota::Tenant;
 use control::revisions;
 use state::key::limit_id;
-use state::tenants::{
-    TenantCapacity, TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError,
-};
+use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate, Tenants, TenantsChange, TenantsError};
 use world::UnixMs;
 
 use super::context::{TenantContext, can_override};
@@ -62,7 +60,7 @@ pub(super) fn update(
     tenant: &str,
     patch: TenantPatch,
     query: TenantUpdateQuery,
-) -> Result<(TenantWrite, TenantsSet), TenantError> {
+) -> Result<(TenantsChange, TenantsSet), TenantError> {
     let at: Option<ChangeTime> = query.at.as_deref().map(str::parse).transpose()?;
     if query.period_of.is_some() && at != Some(ChangeTime::PeriodEnd) {
         return Err(TenantError::UnusedPeriod);
@@ -82,14 +80,17 @@ pub(super) fn update(
     let records = [update.merge(&context.view.tenants, &context.document)];
     check(context, &records)?;
     let Some(at) = at else {
-        return Ok((TenantWrite::Update(update), impact::report(context, &records, WriteKind::Immediate)));
+        return Ok((
+            TenantsChange::Merge(vec![update]),
+            impact::report(context, &records, WriteKind::Immediate),
+        ));
     };
 
     let (change, warning) = schedule::resolve(context, update, at, query.period_of.as_ref())?;
     let mut report = impact::report(context, &records, WriteKind::Scheduled(change.at));
     report.warnings.extend(warning);
     report.scheduled = Some(context.describe(&change));
-    Ok((TenantWrite::Change(TenantsChange::Schedule(Arc::new(change))), report))
+    Ok((TenantsChange::Schedule(Arc::new(change)), report))
 }
 
 pub(super) fn remove(context: &TenantContext, id: &TenantId, now: UnixMs) -> Result<TenantsSet, TenantError> {

@@ -95,13 +95,8 @@ impl Fixture {
     /// Patches the tenant `acme`.
     fn patch(&mut self, patch: Value, query: Value) -> Result<TenantsSet, TenantError> {
         let context = self.context();
-        let (write, report) = prepare::update(&context, "acme", from_value(patch)?, from_value(query)?)?;
-        self.commit(match write {
-            TenantWrite::Change(change) => change,
-            TenantWrite::Update(update) => {
-                TenantsChange::set(vec![update.merge(&context.view.tenants, &context.document)])
-            }
-        });
+        let (change, report) = prepare::update(&context, "acme", from_value(patch)?, from_value(query)?)?;
+        self.commit(change);
         Ok(report)
     }
 

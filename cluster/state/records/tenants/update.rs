@@ -45,13 +45,6 @@ impl TenantUpdate {
     }
 }
 
-/// A request to the leader to change tenant records.
-#[derive(Clone, Debug)]
-pub enum TenantWrite {
-    Change(TenantsChange),
-    Update(TenantUpdate),
-}
-
 impl Tenants {
     /// Checks the updates in a change against the current settings, and turns those that apply now into whole
     /// records.
