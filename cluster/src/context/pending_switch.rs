@@ -38,8 +38,9 @@ impl fmt::Display for PendingSwitch {
                  directory"
             ),
             None => f.write_str(
-                "Check that a majority of the voters is running. A leader of this version switches at once, \
-                 and a leader of 0.6.0 when every member is running",
+                "Check that a majority of the voters is running. If the leader runs 0.6.0, it also waits for \
+                 every other member, including non-voters: start those that are down, and upgrade those that \
+                 are older than 0.6.0. Or upgrade the leader, which then switches at once",
             ),
         }
     }
