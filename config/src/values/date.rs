@@ -49,7 +49,7 @@ impl DateOrTime {
         let mut dates = DATE_FORMATS.iter().filter_map(|format| Date::strptime(format, text).ok());
         match dates.find(|date| *date >= EPOCH.date()) {
             Some(date) => Ok(Self { date, time: None }),
-            None if text.contains(':') => Err(BadDate::NoOffset),
+            None if has_time_without_offset(text) => Err(BadDate::NoOffset),
             None if matches!(text.find(['/', '.', '-']), Some(1 | 2)) => Err(BadDate::Ambiguous),
             None => Err(BadDate::Invalid),
         }
@@ -60,6 +60,10 @@ impl DateOrTime {
         let since_epoch = self.date.to_datetime(self.time.unwrap_or_default()).duration_since(EPOCH);
         u64::try_from(since_epoch.as_millis()).unwrap_or(0)
     }
+}
+
+fn has_time_without_offset(text: &str) -> bool {
+    text.split_once(':').is_some_and(|(_, rest)| !rest.contains(['Z', 'z', '+', '-']))
 }
 
 /// The date and time in UTC. `None` after the year 9999.
@@ -114,6 +118,7 @@ mod tests {
             (&["01/02/2026", "1.2.2026", "01-02-2026", "01/02/26"][..], BadDate::Ambiguous),
             (&["2026-01-31T10:00:00", "2026-01-31 10:00", "2026/01/31 10:00"], BadDate::NoOffset),
             (&["", "31", "20260131", "2026-02-30", "1969-12-31", "3 Jan 26"], BadDate::Invalid),
+            (&["2026-02-30T10:00Z", "2026-01-31T25:00+01:00", "2026-13-01T10:00-05:00"], BadDate::Invalid),
             (&["10000-01-01", "9999-12-31T23:59-12:00", "1970-01-01T00:00+01:00"], BadDate::Invalid),
         ] {
             for text in texts {
