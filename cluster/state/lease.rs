@@ -67,8 +67,7 @@ pub struct LeaseRequestItem {
     pub lid: Option<LeaseId>,
     /// Tokens and reservations held at the close of the batch.
     pub held: Tokens,
-    /// Tokens spent under `lid` so far. Without a lease: tokens that a node of an older release returns from
-    /// its allowance.
+    /// Tokens spent under `lid` so far.
     pub spent: Tokens,
     /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for
     /// late costs.

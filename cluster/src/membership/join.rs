@@ -26,7 +26,7 @@ use crate::peer::message::kind;
 use crate::peer::{CallError, Lane, Target};
 use crate::raft::types::PeerNode;
 
-/// Marks a permanent rejection in the join status. Part of the admin API: released CLIs match on it.
+/// Marks a permanent rejection in the join status. Part of the admin API: the CLI matches on it.
 pub(crate) const REFUSED_PREFIX: &str = "refused: ";
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);

@@ -73,8 +73,8 @@ impl Lender {
         if let Some((ticket, change)) = requests.document {
             draft.add_config_change(ticket, change);
         }
-        if let Some((ticket, write)) = requests.tenants {
-            draft.add_tenant_change(ticket, write);
+        if let Some((ticket, change)) = requests.tenants {
+            draft.add_tenant_change(ticket, change);
         }
         draft.entry.accounts = requests.accounts;
         draft.pending.accounts = requests.account_tickets;
