@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 
+use super::references::PER_CLIENT;
 use super::*;
 use crate::tenants::{ScheduledChange, TenantsError};
 
@@ -77,8 +78,6 @@ fn a_late_first_report_is_billed_under_the_limit_that_its_api_key_had_at_the_clo
         assert_eq!(row.limit, Some(expected), "from {before:?} to {after:?}");
     }
 }
-
-pub(super) const PER_CLIENT: &str = "q: {key: [tenant, client], limit: 99, period: month}";
 
 /// The row of an API key whose own limit changes between a closure and its first report.
 pub(super) fn late_first_row_of_api_key(

@@ -4,7 +4,7 @@
 mod same_bills;
 
 use super::bills::is_final_with_a_place_in_the_queue;
-use super::closed_periods::{PER_CLIENT, late_first_row, late_first_row_of_api_key};
+use super::closed_periods::{late_first_row, late_first_row_of_api_key};
 use super::grants::CREDIT;
 use super::history::hourly;
 use super::references::{PER_CLIENT, create_keys_with_limits, keys_without_their_limit};
