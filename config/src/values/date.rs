@@ -36,7 +36,8 @@ impl DateOrTime {
     /// # Errors
     /// For anything else, and for a date before 1970.
     pub fn parse(text: &str) -> Result<Self, BadDate> {
-        if let Ok(pieces) = Pieces::parse(text)
+        let with_offset = text.replacen(" UTC", "Z", 1);
+        if let Ok(pieces) = Pieces::parse(&with_offset)
             && let Some(time) = pieces.time()
         {
             let offset = pieces.to_numeric_offset().ok_or(BadDate::NoOffset)?;
@@ -49,7 +50,7 @@ impl DateOrTime {
         let mut dates = DATE_FORMATS.iter().filter_map(|format| Date::strptime(format, text).ok());
         match dates.find(|date| *date >= EPOCH.date()) {
             Some(date) => Ok(Self { date, time: None }),
-            None if has_time_without_offset(text) => Err(BadDate::NoOffset),
+            None if has_time_without_offset(&with_offset) => Err(BadDate::NoOffset),
             None if matches!(text.find(['/', '.', '-']), Some(1 | 2)) => Err(BadDate::Ambiguous),
             None => Err(BadDate::Invalid),
         }
@@ -99,6 +100,7 @@ mod tests {
             "2026-01-03T00:00Z",
             "2026-01-03T01:30:00+01:30",
             "2026-01-02 23:00:00-01",
+            "2026-01-03 00:00:00 UTC",
         ] {
             assert_eq!(read(text).as_deref(), Ok("2026-01-03T00:00:00Z"), "{text}");
         }
