@@ -109,6 +109,11 @@ pub async fn remote(
 
     let principal = match authenticate(&admin, request.headers(), address, certificate.as_ref()).await {
         Ok(principal) => principal,
+        Err(_) if admin.replica.pending_switch(admin.world.clock.boot()).is_some() => {
+            let reason = "This node cannot verify operators until the data of its old version has been \
+                          converted. Use another node, or run `quorumgate cluster status` on this one.";
+            return AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into_response();
+        }
         Err(error) => {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
             return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
