@@ -148,8 +148,9 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
     pool.share_window_budget(services.capacity.response_windows.clone());
 
     let records_max = file.limits.records_max as usize / usize::from(workers);
-    let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
     let tenants = Arc::new(TenantCache::new(services.replica.views()));
+    let node_settings = telemetry::settings::NodeSettings::of(file);
+    let recent = services.telemetry.recent(world, records_max, node_settings, tenants.clone());
     let observers = telemetry::observers(
         world,
         &recorder,

@@ -117,8 +117,14 @@ impl Telemetry {
 
     /// Registers a store of recent activity for one data-plane thread, with at limit `records_max` request
     /// records.
-    pub fn recent(&self, world: &World, records_max: usize, node: NodeSettings) -> Arc<RecentActivity> {
-        let recent = Arc::new(RecentActivity::new(world.clone(), records_max, node));
+    pub fn recent(
+        &self,
+        world: &World,
+        records_max: usize,
+        node: NodeSettings,
+        tenants: Arc<TenantCache>,
+    ) -> Arc<RecentActivity> {
+        let recent = Arc::new(RecentActivity::new(world.clone(), records_max, node, tenants));
         self.recents.lock().push(recent.clone());
         recent
     }

@@ -1,6 +1,9 @@
 //! The recent activity of one data-plane thread. Only that thread writes it; any thread may read it.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
+use router::charging::tenant_cache::TenantCache;
 use world::World;
 
 use super::exchange::{Exchange, ExchangeObserver};
@@ -25,8 +28,8 @@ impl std::fmt::Debug for RecentActivity {
 
 impl RecentActivity {
     /// Keeps at most `records_max` request records.
-    pub fn new(world: World, records_max: usize, node: NodeSettings) -> Self {
-        let held = Mutex::new((RollingWindows::default(), Records::new(records_max, node)));
+    pub fn new(world: World, records_max: usize, node: NodeSettings, tenants: Arc<TenantCache>) -> Self {
+        let held = Mutex::new((RollingWindows::default(), Records::new(records_max, node, tenants)));
         Self { world, held, operations: Mutex::default() }
     }
 }

@@ -19,6 +19,7 @@ use message::rejection::Rejection;
 use message::request_id::RequestId;
 use quota::Violation;
 use router::charging::settlement::Settled;
+use router::charging::tenant_cache::TenantCache;
 use state::accounts::AccountId;
 use state::ids::Revision;
 use world::UnixMs;
@@ -89,6 +90,7 @@ pub struct Records {
     /// Failed, rejected and successful requests, in that order.
     rings: [Ring<Record>; 3],
     node: NodeSettings,
+    tenants: Arc<TenantCache>,
 }
 
 #[derive(Debug)]
@@ -115,8 +117,8 @@ struct Entry<R> {
 
 impl Records {
     /// Creates a store for at most `capacity` records.
-    pub fn new(capacity: usize, node: NodeSettings) -> Self {
-        Self { rings: [(); 3].map(|()| Ring::new(capacity / 3)), node }
+    pub fn new(capacity: usize, node: NodeSettings, tenants: Arc<TenantCache>) -> Self {
+        Self { rings: [(); 3].map(|()| Ring::new(capacity / 3)), node, tenants }
     }
 
     /// Stores a completed request, unless sampling skips it.
@@ -133,7 +135,7 @@ impl Records {
             _ => 2,
         };
         let owner = exchange.owner_without_address();
-        self.rings[kind].offer(owner, now, || Record::of(exchange, &self.node, kind < 2, now));
+        self.rings[kind].offer(owner, now, || Record::of(exchange, &self.node, &self.tenants, kind < 2, now));
     }
 
     pub fn find(&self, id: RequestId) -> Option<RequestRecord> {
@@ -278,8 +280,14 @@ impl Record {
         Group { caller: self.tenant.as_ref().map(TenantId::as_str).or(route), status: self.status }
     }
 
-    fn of(exchange: &Exchange, node: &NodeSettings, has_failed: bool, now: UnixMs) -> Self {
-        let settings = settings::effects(exchange, node);
+    fn of(
+        exchange: &Exchange,
+        node: &NodeSettings,
+        tenants: &TenantCache,
+        has_failed: bool,
+        now: UnixMs,
+    ) -> Self {
+        let settings = settings::effects(exchange, node, tenants);
         let path = if has_failed || !settings.is_empty() { Some(exchange.path.redacted()) } else { None };
         let why = exchange.rejection.as_ref().map(|rejection| match rejection {
             // Its message has the path without redaction.

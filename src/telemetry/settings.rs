@@ -17,6 +17,7 @@ use config::profile::Profile;
 use config::route::Route;
 use config::upstream::Upstream;
 use message::rejection::Rejection;
+use router::charging::tenant_cache::TenantCache;
 use router::policy::forward_auth::ForwardAuthRule;
 
 pub use self::drops::Dropped;
@@ -41,7 +42,7 @@ impl NodeSettings {
 }
 
 /// The causes of a failure, and then what was dropped.
-pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEffect> {
+pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings, tenants: &TenantCache) -> Vec<SettingEffect> {
     let rule = exchange.rule.as_deref();
     let context = Context {
         exchange,
@@ -55,6 +56,14 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
         Some(rejection) => context.rejected(rejection),
         None => context.aborted(),
     };
+    if exchange.rejection.as_ref().is_some_and(Rejection::is_over_limit)
+        && let Some(plan) = exchange.tenant().and_then(|tenant| tenants.plan(tenant))
+    {
+        for cause in &mut effects {
+            cause.effect = format!("{} The tenant's plan is `{plan}`.", cause.effect);
+        }
+    }
+
     effects.extend(context.cache_hit());
     effects.extend(context.untranslated_grpc_web());
     effects.extend(context.dropped());

@@ -54,6 +54,23 @@ fn every_node_explains_a_rate_limited_request() {
 }
 
 #[test]
+fn the_explanation_of_a_429_names_the_plan() {
+    for (limit, of_plan) in [("limit: 5/min", "1/h"), ("limit: 5, period: never", "1")] {
+        let plans = format!("\nplans: {{starter: {{limits: {{five-a-minute: {of_plan}}}}}}}\n");
+        let gateway = GATEWAY.replace("limit: 5/min", limit) + &plans + "tenants: {acme: {plan: starter}}\n";
+        let cluster = Cluster::start(1, &gateway);
+        let token = cluster.token("acme", &["orders:read"]);
+
+        let rejected = (0..3).map(|_| cluster.decided(0, "/orders", &token)).find(|it| it.status == 429);
+        let rejected = rejected.expect("the plan admits one request");
+
+        let path = format!("/v1/requests/{}", rejected.header("x-request-id").expect("an ID"));
+        let record = cluster.wait(0, &path, "explaining", |it| it.status == 200);
+        assert!(record.body.contains("The tenant's plan is `starter`."), "{}", record.body);
+    }
+}
+
+#[test]
 fn cross_origin_requests_to_the_admin_api_are_rejected() {
     let cluster = Cluster::start(1, GATEWAY);
     let get = |path: &str, headers: &[(&str, &str)]| {
