@@ -11,6 +11,9 @@ from stripe.params import InvoiceCreateParams
 stripe.enable_telemetry = False
 
 METADATA_KEY = "quorumgate_usage_id"
+# The statuses of a subscription that has started, and which one to prefer.
+# `incomplete` and `incomplete_expired` are checkouts that were never paid.
+SUBSCRIPTION_RANKS = {"active": 0, "past_due": 0, "unpaid": 0, "trialing": 1, "paused": 2, "canceled": 2}
 
 
 class StripeInvoices:
@@ -59,13 +62,19 @@ class StripeInvoices:
         }
 
         # How the customer pays and is taxed is often stored only in the subscription, which may have been cancelled.
-        for latest in self.api.subscriptions.list({"customer": charge.customer, "status": "all", "limit": 1}).data:
-            draft["automatic_tax"] = {"enabled": latest.automatic_tax.enabled}
-            if latest.default_tax_rates:
-                draft["default_tax_rates"] = [rate.id for rate in latest.default_tax_rates]
-            if latest.collection_method == "send_invoice":
+        if subscription := self.find_subscription(charge):
+            draft["automatic_tax"] = {"enabled": subscription.automatic_tax.enabled}
+            if subscription.default_tax_rates:
+                draft["default_tax_rates"] = [rate.id for rate in subscription.default_tax_rates]
+            if subscription.collection_method == "send_invoice":
                 draft["collection_method"] = "send_invoice"
-                draft["days_until_due"] = latest.days_until_due or 0
-            if latest.default_payment_method:
-                draft["default_payment_method"] = str(latest.default_payment_method)
+                draft["days_until_due"] = subscription.days_until_due or 0
+            if subscription.default_payment_method:
+                draft["default_payment_method"] = str(subscription.default_payment_method)
         return self.api.invoices.create(draft, {"idempotency_key": f"{charge.row_id}-invoice"})
+
+    def find_subscription(self, charge: Charge) -> stripe.Subscription | None:
+        """The subscription that the customer pays, or else its last one. Stripe lists the newest first."""
+        subscriptions = self.api.subscriptions.list({"customer": charge.customer, "status": "all", "limit": 100}).auto_paging_iter()
+        started = [it for it in subscriptions if it.status in SUBSCRIPTION_RANKS]
+        return min(started, key=lambda it: SUBSCRIPTION_RANKS[it.status], default=None)
