@@ -145,6 +145,42 @@ fn a_limit_by_header_warns_of_requests_without_it() {
 }
 
 #[test]
+fn a_limit_by_consumer_keeps_its_key_beside_a_plugin_that_may_authenticate() {
+    let consumers = "consumers:
+- {username: a, keyauth_credentials: [{key: k3y}], plugins: [{name: rate-limiting, config: {minute: 77}}]}
+- {username: b, plugins: [{name: rate-limiting, config: {minute: 88}}]}";
+    for (limit_by, key) in [("consumer", "{key: tenant, limit: 5"), ("credential", "{key: client, limit: 5")]
+    {
+        let limit = format!("{{name: rate-limiting, config: {{minute: 5, limit_by: {limit_by}}}}}");
+        let imported = with_plugins(&format!("{{name: openid-connect}}, {limit}"), consumers);
+
+        assert!(is_closed(&imported) && !imported.text.contains("key: address"), "{}", imported.text);
+        assert_has(&imported, &[key, "minute: 77", "may authenticate", "no credential of its consumer"]);
+    }
+}
+
+#[test]
+fn a_limit_by_consumer_on_a_public_route_says_that_it_counts_by_address() {
+    for (limit_by, has_warning) in [("consumer", true), ("credential", true), ("ip", false)] {
+        let limit = format!("{{name: rate-limiting, config: {{minute: 5, limit_by: {limit_by}}}}}");
+        let imported = with_plugins(&limit, "");
+
+        assert_has(&imported, &["{key: address, limit: 5"]);
+        assert_eq!(imported.warnings.iter().any(|it| it.message.contains("counts by address")), has_warning);
+    }
+}
+
+#[test]
+fn services_without_a_name_do_not_share_a_limit_by_service() {
+    let source = "_format_version: '3.0'
+services: [{url: 'http://a.test', routes: [{paths: [/a]}]}, {url: 'http://b.test', routes: [{paths: [/b]}]}]
+plugins: [{name: rate-limiting, config: {minute: 5, limit_by: service}}]";
+    let text = kong::import(&file(source)).expect("it converts").0.text;
+
+    assert_eq!(config::gateway::parse(&text).expect("it is valid").value.quotas.len(), 2, "{text}");
+}
+
+#[test]
 fn a_limit_fails_open_unless_kong_would_fail_without_its_store() {
     for (config, fails_open) in [
         ("policy: redis", true),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::entities::{Plugin, Scope};
 use super::{Converter, Draft};
 use crate::output::push;
-use crate::source::Result;
+use crate::source::{Item, Result};
 
 const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 const KEYS: &str = "second minute hour day month year limit_by header_name path hide_client_headers \
@@ -18,22 +18,41 @@ const HEADERS_WARNING: &str = "Clients no longer receive Kong's rate limit heade
     such as `RateLimit-Remaining` and `X-RateLimit-Remaining-Minute`. \
     Change clients that read them to `RateLimit` or `X-RateLimit-Remaining`.";
 
+/// Whether Kong knows the consumer of a route's requests. If not, it counts them by address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Identification {
+    /// By key-auth or jwt.
+    Converted,
+    /// By a plugin that is not converted, such as openid-connect. The route is closed.
+    Possible,
+    Absent,
+}
+
 impl<'a> Converter<'a> {
     /// Adds the limit for all clients, and those of single consumers. The route's `access` must be set.
     pub(super) fn add_limits(
         &mut self,
         route: usize,
         plugins: &[&Plugin<'a>],
+        consumers: Identification,
         draft: &mut Draft,
     ) -> Result<()> {
         let general = plugins.iter().find(|plugin| plugin.scope.consumer.is_none());
         let tenant_quotas = match general {
-            Some(plugin) => self.add_general_limit(route, plugin, draft)?,
+            Some(plugin) => self.add_general_limit(route, plugin, consumers, draft)?,
             None => Vec::new(),
         };
 
         for plugin in plugins {
             let Some(consumer) = plugin.scope.consumer else { continue };
+            if consumers == Identification::Possible && self.consumers[consumer].tenants.is_empty() {
+                self.warn(
+                    &plugin.item,
+                    "This limit is left out, because no credential of its consumer is converted. \
+                     Set it for the consumer's tenant under `tenants`.",
+                );
+                continue;
+            }
             self.add_consumer_limit(consumer, plugin, draft)?;
 
             // In Kong, a consumer's limit replaces the general one. Only a quota by tenant can be lifted.
@@ -69,21 +88,28 @@ impl<'a> Converter<'a> {
         &mut self,
         route: usize,
         plugin: &Plugin<'a>,
+        consumers: Identification,
         draft: &mut Draft,
     ) -> Result<Vec<String>> {
         let config = plugin.item.get("config");
-        let is_public = draft.route["access"].is_string();
+        let is_public = consumers == Identification::Absent;
         let limit_by = config.get("limit_by");
 
-        let mut owner = self.scope_name(plugin.scope)?;
-        let counted_by = match limit_by.text()?.unwrap_or("consumer") {
+        let mut owner = self.scope_name(plugin.scope)?.to_owned();
+        let in_kong = limit_by.text()?.unwrap_or("consumer");
+        let counted_by = match in_kong {
             "consumer" if !is_public => "tenant",
             "credential" if !is_public => "client",
             "consumer" | "credential" | "ip" => "address",
             "header" => "header",
             "service" => {
-                owner =
-                    self.scope_name(Scope { service: self.entities.route_services[route], ..plugin.scope })?;
+                // Services without a name must not share a quota.
+                if plugin.scope.route.is_none()
+                    && let Some(service) = self.entities.route_services[route]
+                {
+                    let name = self.entities.services.name(service)?;
+                    owner = name.map_or_else(|| format!("service-{}", service + 1), str::to_owned);
+                }
                 "all"
             }
             _ => {
@@ -91,6 +117,10 @@ impl<'a> Converter<'a> {
                 return Ok(Vec::new());
             }
         };
+
+        if matches!(in_kong, "consumer" | "credential") {
+            self.warn_of_unknown_consumers(&limit_by, counted_by, consumers);
+        }
 
         let key = if counted_by == "header" {
             self.warn(
@@ -139,6 +169,21 @@ impl<'a> Converter<'a> {
         draft.route["rate_limit_headers"] =
             if is_hidden { json!({"ratelimit": false}) } else { json!({"x_ratelimit": true}) };
         Ok(quotas)
+    }
+
+    fn warn_of_unknown_consumers(&mut self, limit_by: &Item<'a>, key: &str, consumers: Identification) {
+        let message = match consumers {
+            Identification::Converted => return,
+            Identification::Possible => format!(
+                "This limit has `key: {key}`, because a plugin that is not converted may authenticate. Give \
+                 its routes an `access` with credentials or, if they are public, write `key: address`."
+            ),
+            Identification::Absent => {
+                "On routes without authentication, this limit counts by address, as it does in Kong."
+                    .to_owned()
+            }
+        };
+        self.warn(limit_by, message);
     }
 
     /// All consumers' plugins for one route or service share a quota, which does not limit the other tenants.

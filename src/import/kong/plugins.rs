@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::access::allow_and_deny;
 use super::entities::Scope;
+use super::limits::Identification;
 use super::{Converter, Draft};
 use crate::output::{self, distinct, non_empty};
 use crate::source::{Item, Result, is_among};
@@ -40,7 +41,8 @@ impl<'a> Converter<'a> {
 
         // A public route identifies no consumer, so only its general plugins apply.
         let mut limits = Vec::new();
-        for plugin in plugins.into_iter().filter(|plugin| !is_public || is_general(plugin.scope)) {
+        let mut has_unconverted_plugin = false;
+        for plugin in plugins.iter().copied().filter(|plugin| !is_public || is_general(plugin.scope)) {
             let item = &plugin.item;
             if is_harmless(plugin.name) {
                 self.warn(
@@ -78,8 +80,21 @@ impl<'a> Converter<'a> {
                 "request-termination" => add_termination(&config, draft)?,
                 "request-transformer" => self.add_transformer("request", &config, draft)?,
                 "response-transformer" => self.add_transformer("response", &config, draft)?,
-                name => draft.block(item, format!("The plugin {name} is not converted.")),
+                name => {
+                    has_unconverted_plugin = true;
+                    draft.block(item, format!("The plugin {name} is not converted."));
+                }
             }
+        }
+
+        let consumers = match (is_public, has_unconverted_plugin) {
+            (false, _) => Identification::Converted,
+            (true, true) => Identification::Possible,
+            (true, false) => Identification::Absent,
+        };
+        if consumers == Identification::Possible {
+            let of_consumers = plugins.iter().copied().filter(|plugin| plugin.scope.consumer.is_some());
+            limits.extend(of_consumers.filter(|plugin| plugin.name == "rate-limiting"));
         }
 
         if let Some(consumer) = anonymous {
@@ -88,7 +103,7 @@ impl<'a> Converter<'a> {
                 limits.retain(|plugin| plugin.scope.consumer != anonymous);
             }
         }
-        self.add_limits(route, &limits, draft)
+        self.add_limits(route, &limits, consumers, draft)
     }
 
     /// Whether `strip_path` has an effect. With the grpc-web plugin, it needs `pass_stripped_path`.
