@@ -1,10 +1,10 @@
-//! Detects misspelled tenants and clients. They need no record, so an unknown one is a warning and not an
-//! error.
+//! Detects misspelled tenants and clients. They need no record, so an unknown one is only a warning, unless it
+//! is a [`Lookalike`].
 //!
 //! The search for a similar name takes milliseconds, and a look-up by usage can visit all accounts, so both
 //! belong on a blocking thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use config::ids::{KeyName, TenantId};
 use config::quota::KeyPart;
@@ -14,6 +14,7 @@ use state::key::tenant_hash;
 use state::keyring::ApiKey;
 use state::view::View;
 
+use crate::lookalikes::{Lookalike, LookalikeSearch, folded};
 use crate::similar_names::{COMPARED_MAX, case_spellings, similar, spellings};
 
 /// Every place that names tenants and clients.
@@ -111,7 +112,7 @@ impl<'a> KnownTenants<'a> {
 
     /// A warning if a new tenant resembles a known one. IDs that differ only in digits are numbered, and not
     /// misspelled.
-    pub fn lookalike(self, tenant: &TenantId) -> Option<String> {
+    pub fn similarity_warning(self, tenant: &TenantId) -> Option<String> {
         fn without_digits(id: &str) -> impl Iterator<Item = u8> {
             id.bytes().filter(|byte| !byte.is_ascii_digit())
         }
@@ -120,36 +121,40 @@ impl<'a> KnownTenants<'a> {
         Some(format!("Tenant {tenant} is new: it had no API key, record or usage; {hint}"))
     }
 
-    /// A warning if new tenants differ from known ones only in case. An import has too many for a search by
-    /// edit distance.
-    pub fn case_mismatches(self, imported: &[String]) -> Option<String> {
-        let mut by_lower_case = BTreeMap::<String, BTreeSet<&str>>::new();
-        for id in imported {
-            by_lower_case.entry(id.to_lowercase()).or_default().insert(id);
+    /// One of `requested` that is unknown, and differs from a known tenant only in case or invisible characters.
+    pub fn lookalike(self, requested: &[TenantId]) -> Option<Lookalike> {
+        let view = self.view;
+        let search = LookalikeSearch::new(requested.iter().filter(|id| !is_declared(view, id)));
+        if search.is_empty() {
+            return None;
         }
 
-        let mut spellings = Vec::new();
-        if self.is_large() {
-            spellings
-                .extend(imported.iter().flat_map(|id| case_spellings(id)).filter(|id| self.is_indexed(id)));
-        }
-        let mut known_ids: Vec<&str> = self.first_ids().collect();
-        known_ids.extend(spellings.iter().map(String::as_str));
+        let entries = view.configuration.as_ref().map_or(&[][..], |active| &active.tenants);
+        let mut found = search.search(|cursor| view.tenants.ids_from(cursor).next());
+        found.extend(search.search(|cursor| view.keyring.tenants_from(cursor).next()));
+        found.extend(search.search(|cursor| {
+            let skipped = entries
+                .partition_point(|entry| matches!(&cursor, Bound::Excluded(last) if entry.id <= *last));
+            entries.get(skipped).map(|entry| &entry.id)
+        }));
 
-        let mut pairs = BTreeSet::new();
-        for known in known_ids {
-            let alike = by_lower_case.get(&known.to_lowercase()).into_iter().flatten();
-            pairs.extend(alike.filter(|id| **id != known).map(|id| (*id, known)));
+        // A tenant of tokens may have only usage. Accounts are stored by hash, so they have no order to search.
+        let with_usage = self.first_labels().filter_map(Label::tenant);
+        for known in self.recent.iter().map(TenantId::as_str).chain(with_usage) {
+            found.extend(search.compare(known));
         }
+        if self.accounts.labels().nth(COMPARED_MAX).is_some() {
+            for id in search.requested() {
+                let folded = folded(id.as_str());
+                let spellings = case_spellings(&folded).into_iter().filter(|id| self.is_indexed(id));
+                found.extend(spellings.flat_map(|known| search.compare(&known)));
+            }
+        }
+
         // This comes last, because it can search the accounts.
-        pairs.retain(|(id, _)| TenantId::parse(id).is_ok_and(|id| !self.contains(&id)));
-
-        let (new, known) = pairs.first()?;
-        Some(format!(
-            "{} new tenant(s) differ from a known one only in case, such as {new} from {known}. Tenant IDs \
-             are case-sensitive, so these are separate tenants.",
-            pairs.len()
-        ))
+        found.sort_by(|a, b| (&a.requested, &a.known).cmp(&(&b.requested, &b.known)));
+        found.dedup();
+        found.into_iter().find(|pair| self.contains(&pair.known) && !self.contains(&pair.requested))
     }
 
     /// A warning, if the client has neither an API key nor usage, under `tenant` if that is given.
@@ -239,10 +244,31 @@ mod tests {
 
         // A new tenant is suspicious only if it resembles another, and not if it has the next number.
         let ids = ["Acme", "Customer-1041", "umbrella", "customer-1042"];
-        assert_eq!(ids.map(|text| known.lookalike(&id(text)).is_some()), [true, true, false, false]);
+        assert_eq!(ids.map(|text| known.similarity_warning(&id(text)).is_some()), [true, true, false, false]);
+    }
 
-        let warning = known.case_mismatches(&["acme", "ACME", "umbrella"].map(str::to_owned));
-        assert!(warning.expect("a warning").starts_with("1 new tenant(s)"));
+    #[test]
+    fn a_lookalike_is_an_unknown_tenant_beside_a_known_one() {
+        let mut cluster = TestCluster::new(
+            "quotas: {q: {key: tenant, limit: unlimited, period: month}}\ntenants: {globex: {}, hooli: {}}",
+        );
+        cluster.add_tenants(["initech".to_owned()].into_iter());
+        for (tenant, used) in [("acme", 1), ("umbrella", 0), ("INITECH", 1)] {
+            cluster.spend(tenant, used, 0);
+        }
+        let known = KnownTenants { view: &cluster.view, accounts: cluster.accounts(), recent: &[] };
+
+        for (requested, expected) in [
+            ("Acme", Some("acme")),
+            ("Hooli", Some("hooli")),
+            ("Initech", Some("INITECH")),
+            ("INITECH", None),
+            ("Umbrella", None),
+            ("acne", None),
+        ] {
+            let found = known.lookalike(&[id("new"), id(requested)]);
+            assert_eq!(found.map(|found| found.known), expected.map(id), "{requested}");
+        }
     }
 
     #[test]
@@ -256,7 +282,7 @@ mod tests {
         let warning = known.unknown(&id(&last.replace("shop", "shpo")));
         assert!(warning.ends_with(&format!("did you mean `{last}`?")), "{warning}");
 
-        let warning = known.case_mismatches(&[last.to_uppercase(), last.to_owned()]).expect("a warning");
-        assert!(warning.starts_with("1 new tenant(s)") && warning.contains(last), "{warning}");
+        let lookalike = known.lookalike(&[id(&last.replace("shop", "sHoP"))]).expect("a lookalike");
+        assert_eq!(lookalike.known.as_str(), last);
     }
 }

@@ -23,6 +23,7 @@ mod health;
 mod idempotency;
 mod keys;
 mod known_tenants;
+mod lookalikes;
 mod members;
 mod metrics;
 mod monitoring;

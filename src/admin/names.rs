@@ -3,12 +3,13 @@
 //! error for an unknown name in the path.
 //!
 //! The lookup uses the state from before the handler, because a change can add its own misspelled tenant. It
-//! runs after the handler, so that it neither delays nor prevents a revocation.
+//! runs after the handler, so that it neither delays nor prevents a revocation. Only [`OnLookalike::Reject`] is
+//! checked before the handler.
 
 use std::sync::Arc;
 
 use api::keys::KeyImport;
-use api::{BodyContent, Description, Matched, MatchedKind, Names};
+use api::{BodyContent, Description, Matched, MatchedKind, Names, OnLookalike};
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, Request, State};
 use axum::http::StatusCode;
@@ -20,6 +21,8 @@ use config::ids::{KeyName, TenantId};
 use config::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use state::accounts::Accounts;
+use state::view::View;
 
 use super::known_tenants::{KnownTenants, end, is_declared};
 use super::offload::Lane;
@@ -36,9 +39,6 @@ struct Requested {
     route: Option<String>,
     #[serde(skip)]
     key: Option<KeyName>,
-    /// The body of an import.
-    #[serde(skip)]
-    import: Option<Bytes>,
 }
 
 /// The query parameters that matter for the lookup.
@@ -58,6 +58,8 @@ struct Report {
     warnings: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     matched: Vec<Matched>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    missed: bool,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -78,6 +80,14 @@ pub async fn report(State(admin): State<Arc<AdminState>>, request: Request, next
 
     let view = admin.replica.view();
     let accounts = admin.monitor.accounts();
+    if operation.on_lookalike == OnLookalike::Reject {
+        let checked =
+            reject_lookalike(&admin, &view, &accounts, operation, requested.tenant.clone(), body.clone());
+        if let Err(rejection) = checked.await {
+            return rejection.into_response();
+        }
+    }
+
     let response = next.run(Request::from_parts(head, body.into())).await;
     // Elsewhere, a 404 is about something else, such as the quota of a grant. The leader rejects the rotation
     // of an unknown key as a conflict.
@@ -91,8 +101,7 @@ pub async fn report(State(admin): State<Arc<AdminState>>, request: Request, next
     }
 
     // The usual request names only what exists, and needs no search.
-    let is_cheap = requested.import.is_none()
-        && requested.client.is_none()
+    let is_cheap = requested.client.is_none()
         && requested.route.is_none()
         && requested.tenant.as_ref().is_none_or(|tenant| is_declared(&view, tenant))
         && requested.key.as_ref().is_none_or(|key| view.keyring.key(key).is_some());
@@ -116,6 +125,43 @@ pub async fn report(State(admin): State<Arc<AdminState>>, request: Request, next
             add_to_body(response, Report { warnings: vec![warning], ..Report::default() }).await
         }
     }
+}
+
+/// Checks `tenant`, or else the tenants in the body of an import.
+async fn reject_lookalike(
+    admin: &AdminState,
+    view: &Arc<View>,
+    accounts: &Arc<Accounts>,
+    operation: &'static Description,
+    tenant: Option<TenantId>,
+    body: Bytes,
+) -> Result<(), AdminRejection> {
+    let is_import = operation.names == Some(Names::Import);
+    if !is_import && tenant.as_ref().is_none_or(|tenant| is_declared(view, tenant)) {
+        return Ok(());
+    }
+
+    let view = Arc::clone(view);
+    let accounts = Arc::clone(accounts);
+    let recent = recent_tenants(admin);
+    let check = move || {
+        let requested: Vec<TenantId> = match tenant {
+            Some(tenant) => vec![tenant],
+            None => {
+                let imported = imported_tenants(operation.body_content, &body);
+                imported.iter().filter_map(|id| TenantId::parse(id).ok()).collect()
+            }
+        };
+
+        let known = KnownTenants { view: &view, accounts: &accounts, recent: &recent };
+        let Some(lookalike) = known.lookalike(&requested) else { return Ok(()) };
+        Err(AdminRejection::invalid(format!(
+            "{lookalike} Correct the ID. If it is another customer, first create an API key for it, or add it to \
+             `tenants` in the gateway configuration."
+        )))
+    };
+    // The handlers of changes use this lane too, so a slow report delays no sign-up.
+    admin.offload.run(Lane::Configuration, check).await
 }
 
 fn recent_tenants(admin: &AdminState) -> Vec<TenantId> {
@@ -142,7 +188,7 @@ impl Requested {
             Names::QuotaKey => {
                 Self { route: None, ..config::json::from_utf8::<Adjustment>(body).unwrap_or_default().key }
             }
-            Names::Import => Self { import: Some(body.clone()), ..Self::default() },
+            Names::Import => Self::default(),
         }
     }
 
@@ -153,7 +199,14 @@ impl Requested {
 
         match &self.tenant {
             Some(tenant) if known.contains(tenant) => add_match(MatchedKind::Tenant, tenant.as_str()),
-            Some(tenant) if expects_new_tenant => warnings.extend(known.lookalike(tenant)),
+            Some(tenant) if expects_new_tenant => warnings.extend(known.similarity_warning(tenant)),
+            Some(tenant)
+                if operation.on_lookalike == OnLookalike::ReportMiss
+                    && let Some(lookalike) = known.lookalike(std::slice::from_ref(tenant)) =>
+            {
+                report.missed = true;
+                warnings.push(format!("{lookalike} This request does NOT affect \"{}\".", lookalike.known));
+            }
             Some(tenant) => warnings.push(known.unknown(tenant)),
             None => {}
         }
@@ -178,9 +231,6 @@ impl Requested {
             } else {
                 warnings.push(format!("Route {route} is not in the active configuration{}", end(hint)));
             }
-        }
-        if let Some(body) = &self.import {
-            warnings.extend(known.case_mismatches(&imported_tenants(operation.body_content, body)));
         }
 
         let advice = operation.if_misspelled.map_or_default(|advice| format!(" {advice}"));
@@ -232,5 +282,6 @@ async fn add_to_body(response: Response, mut found: Report) -> Response {
     // A misspelled name explains the handler's own warnings, so it comes first.
     found.warnings.append(&mut report.warnings);
     found.matched.append(&mut report.matched);
+    found.missed |= report.missed;
     (head.status, Json(Report { rest: report.rest, ..found })).into_response()
 }

@@ -11,7 +11,8 @@ use super::monitoring::QuotaLimit;
 use super::operators::Role;
 use super::tenants::{DryRunQuery, present};
 use super::{
-    AuditRule, AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, Operation, PageSize, schema,
+    AuditRule, AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, OnLookalike, Operation,
+    PageSize, schema,
 };
 
 pub const LIST_KEYS: Operation<KeyQuery, EmptyBody, KeyList> =
@@ -49,7 +50,8 @@ pub const IMPORT_KEYS: Operation<DryRunQuery, KeyImport, KeysImported> = Operati
 .body_limit(KeyImport::BYTES_MAX)
 .body_content(BodyContent::Keys)
 .audit_errors(AuditedErrors::All)
-.names(Names::Import);
+.names(Names::Import)
+.on_lookalike(OnLookalike::Reject);
 
 pub const UPDATE_KEY: Operation<NoQuery, KeyPatch, KeyChanged> = Operation::patch(
     "updateKey",
@@ -237,7 +239,7 @@ pub struct KeysImported {
     pub unchanged: usize,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
-    /// Scopes that no route names, tenants that may be misspelled, and secrets that were revoked.
+    /// Scopes that no route names, and secrets that were revoked.
     pub warnings: Vec<String>,
     /// Set in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]

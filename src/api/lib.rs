@@ -34,7 +34,7 @@ mod timestamp;
 pub mod usage;
 
 pub use call::{ApiError, Call, Reply};
-pub use names::{Matched, MatchedKind, Names};
+pub use names::{Matched, MatchedKind, Names, OnLookalike};
 pub use operation::{
     AuditRule, AuditedErrors, BodyContent, Description, EmptyBody, NoQuery, Operation, Payload, PlainText,
     Query,

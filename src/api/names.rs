@@ -1,8 +1,7 @@
 //! The tenants, API keys and routes that a request names.
 //!
-//! A tenant needs no record, so a request with a misspelled tenant succeeds. Each operation declares where
-//! its names are. The server looks them up, and reports the result in `matched` and `warnings` of the
-//! response.
+//! A tenant needs no record, so a misspelled tenant is a valid one. Each operation declares where its names
+//! are. The server looks them up, and reports the result in `matched` and `warnings` of the response.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +21,18 @@ pub enum Names {
     QuotaKey,
     /// The tenants of all entries of an import.
     Import,
+}
+
+/// What happens to a request whose tenant is unknown, and differs from a known one only in case or invisible
+/// characters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnLookalike {
+    /// It gets the same warning as for any other unknown tenant.
+    Warn,
+    /// It gets 422, and changes nothing.
+    Reject,
+    /// It is applied, and the response has `missed`. A tenant of tokens may be unknown, and must still be stopped.
+    ReportMiss,
 }
 
 /// A name in the request that the cluster knew before the request.

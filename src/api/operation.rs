@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::operators::Role;
-use super::{Call, Names};
+use super::{Call, Names, OnLookalike};
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const YAML: &str = "application/yaml";
@@ -52,6 +52,7 @@ pub struct Description {
     /// The fields of the body that may hold the secret of an API key. A secret elsewhere is rejected.
     pub secret_fields: &'static [&'static str],
     pub names: Option<Names>,
+    pub on_lookalike: OnLookalike,
     /// Whether a new tenant is expected, so that only one that resembles another gets a warning.
     pub adds_tenants: bool,
     /// The sentence that follows the warning about an unknown name.
@@ -164,6 +165,7 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
             body_content: BodyContent::Object,
             secret_fields: &[],
             names: None,
+            on_lookalike: OnLookalike::Warn,
             adds_tenants: false,
             if_misspelled: None,
             audit: AuditRule::Always,
@@ -232,6 +234,11 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
     /// `warnings` and, except for an import, `matched`.
     pub const fn names(mut self, names: Names) -> Self {
         self.description.names = Some(names);
+        self
+    }
+
+    pub const fn on_lookalike(mut self, action: OnLookalike) -> Self {
+        self.description.on_lookalike = action;
         self
     }
 

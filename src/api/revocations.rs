@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::operators::Role;
-use super::{AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, Operation, schema};
+use super::{AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, OnLookalike, Operation, schema};
 
 pub const LIST_REVOCATIONS: Operation<NoQuery, EmptyBody, RevocationList> = Operation::get(
     "listRevocations",
@@ -23,6 +23,7 @@ pub const REVOKE: Operation<NoQuery, RevokeRequest, RevokeResponse> = Operation:
 .body_content(BodyContent::Revocation)
 .secret_fields(&["token", "secret"])
 .names(Names::InBody)
+.on_lookalike(OnLookalike::ReportMiss)
 .audit_errors(AuditedErrors::All);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -84,6 +85,10 @@ pub struct RevokeResponse {
     pub revoked_key_count: usize,
     /// True if the secret was already revoked, or if there was no revocation to undo.
     pub unchanged: bool,
+    /// True if the request was applied, but has probably missed its target, as `Acme` misses the tenant `acme`.
+    /// The warnings say why.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     /// Signs that the request may not have the intended effect, such as an unknown tenant.
     pub warnings: Vec<String>,
     /// The names in the request that the cluster knew before.

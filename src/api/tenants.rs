@@ -22,7 +22,8 @@ use super::monitoring::QuotaLimit;
 use super::operation::{JSON, YAML};
 use super::operators::Role;
 use super::{
-    AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, Operation, PageSize, Payload, schema,
+    AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, OnLookalike, Operation, PageSize,
+    Payload, schema,
 };
 
 /// The largest tenant import in a request body.
@@ -36,7 +37,8 @@ pub const SET_TENANTS: Operation<DryRunQuery, TenantsYaml, TenantsSet> =
         .with_dry_run()
         .body_limit(IMPORT_BYTES_MAX)
         .body_content(BodyContent::Tenants)
-        .names(Names::Import);
+        .names(Names::Import)
+        .on_lookalike(OnLookalike::Reject);
 
 pub const UPDATE_TENANTS: Operation<TenantsUpdateQuery, TenantPatches, TenantsSet> = Operation::patch(
     "updateTenants",
@@ -48,7 +50,8 @@ pub const UPDATE_TENANTS: Operation<TenantsUpdateQuery, TenantPatches, TenantsSe
 .body_limit(IMPORT_BYTES_MAX)
 .body_content(BodyContent::Tenants)
 .audit_errors(AuditedErrors::AllWithDetail)
-.names(Names::Import);
+.names(Names::Import)
+.on_lookalike(OnLookalike::Reject);
 
 pub const GET_TENANT: Operation<NoQuery, EmptyBody, TenantDetails> = Operation::get(
     "getTenant",
@@ -67,6 +70,7 @@ pub const UPDATE_TENANT: Operation<TenantUpdateQuery, TenantPatch, TenantsSet> =
 .with_dry_run()
 .audit_errors(AuditedErrors::AllWithDetail)
 .names(Names::TenantInPath)
+.on_lookalike(OnLookalike::Reject)
 .adds_tenants()
 .if_misspelled("If the ID is wrong, run `quorumgate tenant remove` for it.");
 
@@ -87,7 +91,8 @@ pub const SUSPEND_TENANT: Operation<NoQuery, TenantSuspension, TenantStatusChang
     Role::Billing,
 )
 .audit_errors(AuditedErrors::AllWithDetail)
-.names(Names::TenantInPath);
+.names(Names::TenantInPath)
+.on_lookalike(OnLookalike::ReportMiss);
 
 pub const RESUME_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Operation::post(
     "resumeTenant",
@@ -96,7 +101,8 @@ pub const RESUME_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Op
     Role::Billing,
 )
 .audit_errors(AuditedErrors::AllWithDetail)
-.names(Names::TenantInPath);
+.names(Names::TenantInPath)
+.on_lookalike(OnLookalike::ReportMiss);
 
 pub const UNSCHEDULE_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Operation::delete(
     "unscheduleTenant",
@@ -418,6 +424,9 @@ pub struct TenantStatusChanged {
     pub tenant: String,
     /// True if the tenant already had this status.
     pub unchanged: bool,
+    /// True if the tenant is unknown, and differs from a known one only in case or invisible characters.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     /// Signs that the request may not have the intended effect.
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.

@@ -93,12 +93,15 @@ impl Revoke {
         }
 
         let consequence = "Until it reconnects, it accepts no tokens, except on routes that fail open.";
-        if undo {
-            return Ok(report_unconfirmed(&reply.value.unconfirmed, consequence));
+        let report = if undo { report_unconfirmed } else { report_unconfirmed_revocation };
+        let exit_code = report(&reply.value.unconfirmed, consequence);
+        if !undo {
+            warn_of_stale_nodes(&reply.value);
         }
-        let exit_code = report_unconfirmed_revocation(&reply.value.unconfirmed, consequence);
-        warn_of_stale_nodes(&reply.value);
-        Ok(exit_code)
+
+        // Undoing the revocation of a misspelled tenant is intended.
+        let has_missed = reply.value.missed && (!undo || reply.value.unchanged);
+        Ok(if has_missed { ExitCode::FAILURE } else { exit_code })
     }
 
     async fn into_request(self) -> Result<RevokeRequest, CommandError> {
@@ -144,6 +147,7 @@ fn confirmation(request: &RevokeRequest, response: &RevokeResponse) -> String {
 
     let names_an_id = request.token.is_some() || request.subject.is_some();
     match (&request.issuer, &request.tenant, &request.subject) {
+        _ if response.missed => "Stored the ID in the list of revocations.".to_owned(),
         (None, Some(_), _) => format!("Revoked the tenant's tokens{}.", revoked_keys(response)),
         // The warning explains why the ID may match nothing.
         (_, None, _) if names_an_id && !response.warnings.is_empty() => {

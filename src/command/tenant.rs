@@ -26,6 +26,7 @@ use super::print::Format;
 use super::usage::print_warnings;
 
 const IF_UNCONFIRMED: &str = "It may still use the previous limits.";
+const IF_STATUS_UNCONFIRMED: &str = "It may still treat the tenant as before.";
 
 #[derive(Debug, clap::Args)]
 pub struct Tenant {
@@ -120,16 +121,21 @@ impl Tenant {
             }
             TenantCommand::Suspend { tenant, reason, admin } => {
                 let call = SUSPEND_TENANT.with_body(&TenantSuspension { reason }).path(&tenant);
-                change_status(admin, &call, "Suspended", report_unconfirmed_revocation, format).await
+                let status = change_status(admin, &call, "Suspended", format).await?;
+                let exit_code = report_unconfirmed_revocation(&status.unconfirmed, IF_STATUS_UNCONFIRMED);
+                Ok(if status.missed { ExitCode::FAILURE } else { exit_code })
             }
             TenantCommand::Resume { tenant, admin } => {
                 let call = RESUME_TENANT.call().path(&tenant);
-                change_status(admin, &call, "Resumed", report_unconfirmed, format).await
+                let status = change_status(admin, &call, "Resumed", format).await?;
+                let exit_code = report_unconfirmed(&status.unconfirmed, IF_STATUS_UNCONFIRMED);
+                // Lifting the suspension of a misspelled tenant is intended.
+                Ok(if status.missed && status.unchanged { ExitCode::FAILURE } else { exit_code })
             }
             TenantCommand::Unschedule { tenant, admin } => {
                 let call = UNSCHEDULE_TENANT.call().path(&tenant);
-                change_status(admin, &call, "Cancelled the scheduled change of", report_unconfirmed, format)
-                    .await
+                let status = change_status(admin, &call, "Cancelled the scheduled change of", format).await?;
+                Ok(report_unconfirmed(&status.unconfirmed, IF_STATUS_UNCONFIRMED))
             }
             TenantCommand::Remove { tenant, admin } => remove(admin, &tenant, format).await,
         }
@@ -140,9 +146,8 @@ async fn change_status(
     admin: AdminArgs,
     call: &Call<TenantStatusChanged>,
     action: &str,
-    report: fn(&[String], &str) -> ExitCode,
     format: Format,
-) -> Result<ExitCode, CommandError> {
+) -> Result<TenantStatusChanged, CommandError> {
     let reply = admin.change(call).await?;
     print_warnings(&reply.value.warnings);
     print_reply(format, &reply, |status| {
@@ -152,7 +157,7 @@ async fn change_status(
             format!("{action} tenant {}.\n", status.tenant)
         }
     })?;
-    Ok(report(&reply.value.unconfirmed, "It may still treat the tenant as before."))
+    Ok(reply.value)
 }
 
 async fn remove(admin: AdminArgs, tenant: &str, format: Format) -> Result<ExitCode, CommandError> {

@@ -36,9 +36,12 @@ fn of_revocation(
     let names: Vec<&KeyName> = covered.map(|key| &key.name).collect();
 
     let mut warnings = Vec::new();
+    let mut missed = false;
     if let RevocationScope::Subject(id) | RevocationScope::Token(id) = &revoked.scope
         && KeyName::parse(id).is_ok_and(|name| keyring.key(&name).is_some())
     {
+        // A request that names an issuer is meant for its tokens.
+        missed = revoked.issuer.is_none();
         warnings.push(format!(
             "This does not revoke API key {id}. To stop that key, run `quorumgate key delete {id}`."
         ));
@@ -60,6 +63,7 @@ fn of_revocation(
         && document.issuers.is_empty()
         && !accepts_certificates(document)
     {
+        missed = true;
         let warning =
             "This revocation has no effect, because no route accepts tokens or client certificates.";
         warnings.push(warning.to_owned());
@@ -69,6 +73,7 @@ fn of_revocation(
         blocked_issuers: affected_services(document, revoked),
         revoked_keys: names.iter().take(KEYS_NAMED_MAX).map(ToString::to_string).collect(),
         revoked_key_count: names.len(),
+        missed,
         warnings,
         ..RevokeResponse::default()
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DryRunQuery, TenantPatch};
 use crate::operators::Role;
-use crate::{AuditedErrors, Matched, Names, Operation, schema};
+use crate::{AuditedErrors, Matched, Names, OnLookalike, Operation, schema};
 
 pub const CLOSE_PERIOD: Operation<DryRunQuery, ClosePeriod, PeriodsClosed> = Operation::post(
     "closeTenantPeriod",
@@ -16,7 +16,8 @@ pub const CLOSE_PERIOD: Operation<DryRunQuery, ClosePeriod, PeriodsClosed> = Ope
 )
 .with_dry_run()
 .audit_errors(AuditedErrors::AllWithDetail)
-.names(Names::TenantInPath);
+.names(Names::TenantInPath)
+.on_lookalike(OnLookalike::Reject);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{UsageKey, UsageRow};
 use crate::operators::Role;
-use crate::{AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, Operation, PageSize, schema};
+use crate::{
+    AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, OnLookalike, Operation, PageSize, schema,
+};
 
 pub const GRANT: Operation<NoQuery, GrantRequest, QuotaAdjusted> = Operation::post(
     "grantQuota",
@@ -17,6 +19,7 @@ pub const GRANT: Operation<NoQuery, GrantRequest, QuotaAdjusted> = Operation::po
 .body_content(BodyContent::Adjustment)
 .audit_errors(AuditedErrors::AllWithDetail)
 .names(Names::QuotaKey)
+.on_lookalike(OnLookalike::Reject)
 .if_misspelled("If the name is wrong, run `quorumgate quota void`, and grant again with a new ID.");
 
 pub const RESET: Operation<NoQuery, ResetRequest, QuotaAdjusted> = Operation::post(
@@ -27,7 +30,8 @@ pub const RESET: Operation<NoQuery, ResetRequest, QuotaAdjusted> = Operation::po
 )
 .body_content(BodyContent::Adjustment)
 .audit_errors(AuditedErrors::AllWithDetail)
-.names(Names::QuotaKey);
+.names(Names::QuotaKey)
+.on_lookalike(OnLookalike::Reject);
 
 pub const VOID: Operation<NoQuery, VoidRequest, GrantVoided> = Operation::post(
     "voidGrant",

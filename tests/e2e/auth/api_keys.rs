@@ -82,9 +82,8 @@ fn a_command_that_matches_or_changes_nothing_says_so() {
     }
 
     for (line, expected) in [
-        ("revoke --tenant Acme", "did you mean `acme`?"),
+        ("revoke --tenant acne", "did you mean `acme`?"),
         ("revoke --tenant acme --undo", "Nothing was changed"),
-        ("revoke --subject ci", "does not revoke API key ci"),
         ("tenant set acme --plan gold", "already had these settings"),
         ("tenant suspend acme", "Nothing was changed"),
         ("tenant set acmee --plan gold", "did you mean `acme`?"),
@@ -107,6 +106,37 @@ fn a_command_that_matches_or_changes_nothing_says_so() {
     assert!(run(&cluster, "revoke --tenant acme").0.ends_with("1 API key(s): ci."));
     let matched = &cluster.admin(0, "/v1/tenants/acme").json()["matched"];
     assert_eq!(*matched, serde_json::json!([{"kind": "tenant", "name": "acme"}]));
+}
+
+#[test]
+fn a_command_that_misses_its_target_fails() {
+    let cluster = Cluster::start(1, GATEWAY);
+    run(&cluster, "key create ci --tenant acme");
+    let keys = format!("name,tenant,sha256\napp,Acme,{}\n", "0".repeat(64));
+    for (name, content) in [("tenants.csv", "tenant,plan\nac\u{ad}me,gold\n"), ("keys.csv", &keys)] {
+        std::fs::write(cluster.folder.path().join(name), content).expect("written");
+    }
+
+    for (line, code, expected) in [
+        ("tenant set Acme --plan gold", 2, "letter case"),
+        ("tenant close-period Acme", 2, "letter case"),
+        ("tenant import tenants.csv", 2, "U+00AD"),
+        ("key import keys.csv", 2, "letter case"),
+        ("quota grant monthly 5 --tenant Acme --id order", 2, "letter case"),
+        ("quota grant monthly 5 --tenant acme --id order", 0, "Granted 5"),
+        ("tenant suspend Acme", 1, "does NOT affect \"acme\""),
+        ("tenant resume Acme", 0, "Resumed"),
+        ("tenant resume Acme", 1, "Nothing was changed"),
+        ("revoke --tenant Acme", 1, "does NOT affect \"acme\""),
+        ("revoke --tenant Acme --undo", 0, "Removed the revocation"),
+        ("revoke --subject ci", 1, "does not revoke API key ci"),
+        ("key create other --tenant Acme", 0, "did you mean `acme`?"),
+        ("tenant set Acme --plan gold", 0, "on the plan gold"),
+    ] {
+        let output = cluster.run(&Vec::from_iter(line.split(' ')));
+        let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && printed.contains(expected), "{line}: {output:?}");
+    }
 }
 
 #[test]
