@@ -16,6 +16,7 @@ use api::keys::{
     CreateKeyRequest, FindKeyRequest, KeyChanged, KeyFound, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret,
 };
 use auth::api_key::{self, InvalidKeyHash};
+use auth::jwt::pasted;
 use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -250,9 +251,22 @@ pub async fn find(
     JsonBody(request): JsonBody<FindKeyRequest>,
 ) -> Result<Json<KeyFound>, AdminRejection> {
     let view = admin.replica.view();
+    check_single_credential(&view.keyring, &request.secret)?;
     let (key, hash) = by_secret(&view.keyring, &request.secret)?;
     let info = key_info(&admin, &view, key, admin.world.clock.wall());
     Ok(Json(KeyFound { key: info, is_previous_secret: key.hash != hash }))
+}
+
+/// Acting on one of several credentials would report success, and leave the others valid.
+pub(crate) fn check_single_credential(keyring: &Keyring, text: &str) -> Result<(), AdminRejection> {
+    let secrets = secret_scan::find(keyring, text);
+    let count = secrets.len() + pasted::token_ids(text).len();
+    if count > 1 && !secrets.contains(text.trim()) {
+        return Err(AdminRejection::invalid(format!(
+            "Nothing was changed, because the value has {count} tokens or secrets. Give one at a time."
+        )));
+    }
+    Ok(())
 }
 
 /// The API key that has this secret, and the hash of the secret. The error does not quote it.

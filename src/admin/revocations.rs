@@ -24,7 +24,7 @@ use world::UnixMs;
 use super::extract::{JsonBody, later, optional_duration};
 use super::offload::Lane;
 use super::rejection::AdminRejection;
-use super::{AdminState, stale_nodes, time};
+use super::{AdminState, keys, stale_nodes, time};
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
 const DEFAULT_RETENTION: Duration = Duration::from_hours(366 * 24);
@@ -47,8 +47,6 @@ enum InvalidRevocation {
     NoTarget,
     #[error("Specify only one of tenant, subject, token and secret.")]
     SeveralTargets,
-    #[error("Nothing was revoked, because the value has {0} tokens or secrets. Revoke one at a time.")]
-    SeveralCredentials(usize),
     #[error("The token has no ID (`jti`). Revoke its user with `subject` instead.")]
     NoTokenId,
     #[error("The revocation of an API key cannot be undone. Delete the key, and create a new one.")]
@@ -71,7 +69,9 @@ pub async fn revoke(
     let secret = match undone {
         Some(_) => None,
         None => {
-            check_single_credential(&view.keyring, &request).map_err(AdminRejection::invalid)?;
+            for text in [&request.token, &request.secret].into_iter().flatten() {
+                keys::check_single_credential(&view.keyring, text)?;
+            }
             secret::in_request(&view.keyring, &request).map_err(AdminRejection::invalid)?
         }
     };
@@ -214,18 +214,6 @@ fn token_id(text: &str) -> Result<String, InvalidRevocation> {
         return Ok(text.to_owned());
     }
     pasted::token_ids(text).pop_first().flatten().ok_or(InvalidRevocation::NoTokenId)
-}
-
-/// Revoking one of several would report success, and leave the others valid.
-fn check_single_credential(keyring: &Keyring, request: &RevokeRequest) -> Result<(), InvalidRevocation> {
-    for text in [&request.token, &request.secret].into_iter().flatten() {
-        let secrets = secret_scan::find(keyring, text);
-        let count = secrets.len() + pasted::token_ids(text).len();
-        if count > 1 && !secrets.contains(text.trim()) {
-            return Err(InvalidRevocation::SeveralCredentials(count));
-        }
-    }
-    Ok(())
 }
 
 /// The issuers whose service can name a revoked caller. Their identities have no token ID.

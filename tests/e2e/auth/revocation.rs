@@ -130,6 +130,11 @@ fn several_credentials_in_one_value_are_rejected() {
         let (code, _, error) = command(&cluster, 0, &["revoke", "--token", &value]);
         assert!(code == Some(2) && error.contains("has 2 tokens or secrets"), "{error}");
     }
+
+    for action in ["delete", "pause", "find"] {
+        let (code, _, error) = command(&cluster, 0, &["key", action, &format!("{a}\n{b}")]);
+        assert!(code == Some(2) && error.contains("has 2 tokens or secrets"), "{action}: {error}");
+    }
 }
 
 fn token_with_id(cluster: &Cluster, id: &str) -> String {
