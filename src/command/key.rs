@@ -29,7 +29,7 @@ use super::client::{
 use super::print::{self, Format};
 use super::tenant::set::limit_changes;
 use super::usage::print_warnings;
-use crate::command::error::CommandError;
+use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
 pub struct Key {
@@ -111,9 +111,10 @@ enum KeyCommand {
     Rotate {
         #[command(flatten)]
         key: KeySelector,
-        /// How long the current secret is still accepted.
-        #[arg(long, default_value = "24h", value_name = "DURATION")]
-        overlap: String,
+        /// How long the current secret is still accepted, such as 24h, or 0s if it has leaked. Required, except
+        /// with --again.
+        #[arg(long, value_name = "DURATION")]
+        overlap: Option<String>,
         /// Replace the secret from the last rotation, if it was lost. The one before it is still accepted,
         /// unless the overlap is `0s`.
         #[arg(long)]
@@ -140,6 +141,15 @@ struct SettingArgs {
     #[arg(long = "model", value_name = "MODEL", value_delimiter = ',')]
     models: Option<Vec<String>>,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Specify how long the current secret is still accepted: `--overlap 0s` if it has leaked, or a time such as \
+     `--overlap 24h` in which clients can switch."
+)]
+struct MissingOverlap;
+
+impl CommandFailure for MissingOverlap {}
 
 /// The result of `key list`: all pages together.
 #[derive(Serialize, Deserialize)]
@@ -176,6 +186,9 @@ impl Key {
             KeyCommand::Find { secret, admin } => find(admin, secret, format).await,
             KeyCommand::List { tenant, admin } => list(admin, tenant.as_deref(), format).await,
             KeyCommand::Rotate { key, overlap, again, admin } => {
+                if overlap.is_none() && !again {
+                    return Err(MissingOverlap.into());
+                }
                 rotate(admin, &key.name(admin).await?, overlap, again, format).await
             }
             KeyCommand::Delete { key, admin } => delete(admin, &key.name(admin).await?, format).await,
@@ -226,14 +239,16 @@ async fn find(admin: AdminArgs, secret: String, format: Format) -> Result<ExitCo
 async fn rotate(
     admin: AdminArgs,
     name: &str,
-    overlap: String,
+    overlap: Option<String>,
     again: bool,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
-    let is_revocation = config::units::parse_duration(&overlap).is_ok_and(|overlap| overlap.is_zero());
+    let is_zero =
+        |overlap: &str| config::units::parse_duration(overlap).is_ok_and(|overlap| overlap.is_zero());
+    let is_revocation = overlap.as_deref().is_some_and(is_zero);
     let report = if is_revocation { report_unconfirmed_revocation } else { report_unconfirmed };
 
-    let request = RotateKeyRequest { overlap: Some(overlap), again };
+    let request = RotateKeyRequest { overlap, again };
     let reply = admin.change(&ROTATE_KEY.with_body(&request).path(name)).await?;
     print_reply(format, &reply, |rotated| format!("{}\n", rotated.key))?;
     print_warnings(&reply.value.warnings);

@@ -57,7 +57,8 @@ fn every_node_follows_a_changed_paused_or_revoked_key() {
 fn revoking_a_previous_secret_keeps_the_current_one() {
     let cluster = Cluster::start(1, GATEWAY);
     let (leaked, _) = run(&cluster, "key create ci --scope orders,reports --valid-for 2d");
-    let (current, warnings) = run(&cluster, "key rotate ci");
+    assert_fails(&cluster.run(&["key", "rotate", "ci"]), "`--overlap 0s` if it has leaked");
+    let (current, warnings) = run(&cluster, "key rotate ci --overlap 24h");
     assert!(warnings.contains("The new secret expires at"), "{warnings}");
 
     run(&cluster, &format!("revoke --token {leaked}"));
@@ -99,8 +100,8 @@ fn a_command_that_matches_or_changes_nothing_says_so() {
         assert!(stdout.contains(expected) || stderr.contains(expected), "{line}: {stdout} {stderr}");
     }
 
-    for command in ["pause", "rotate", "delete"] {
-        assert_fails(&cluster.run(&["key", command, "cj"]), "Did you mean `ci`?");
+    for line in ["key pause cj", "key rotate cj --overlap 0s", "key delete cj"] {
+        assert_fails(&cluster.run(&Vec::from_iter(line.split(' '))), "Did you mean `ci`?");
     }
     assert_fails(&cluster.run(&["key", "create", "A"]), "The name of the API key is not valid");
     assert!(run(&cluster, "revoke --tenant acme").0.ends_with("1 API key(s): ci."));
@@ -158,7 +159,7 @@ fn a_revoked_key_is_not_called_expired() {
 
     let response = until_decided(|| cluster.get(0, "/orders", Some(&secret)));
     assert!(response.status == 401 && response.body.contains("was revoked"), "{response:?}");
-    assert_fails(&cluster.run(&["key", "rotate", "ci"]), "API key ci was revoked");
+    assert_fails(&cluster.run(&["key", "rotate", "ci", "--overlap", "0s"]), "API key ci was revoked");
 }
 
 #[test]

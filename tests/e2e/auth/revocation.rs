@@ -48,7 +48,7 @@ fn a_rotation_without_overlap_ends_a_running_overlap() {
     let (_, leaked, _) = command(&cluster, 0, &["key", "create", "ci", "--scope", "read"]);
     let rotate = |flags: &[&str]| command(&cluster, 0, &[&["key", "rotate", "ci"], flags].concat());
     let status = |key: &String| with_key(&cluster, 0, "/shop", key).status;
-    let (_, lost, first_warning) = rotate(&[]);
+    let (_, lost, first_warning) = rotate(&["--overlap", "24h"]);
     let (_, current, second_warning) = rotate(&["--again"]);
     for warning in [first_warning, second_warning] {
         assert!(warning.contains("key rotate ci --again --overlap 0s"), "{warning}");

@@ -122,6 +122,6 @@ fn existing_keys_keep_their_groups_and_limits() {
     assert_eq!(statuses("api_key", "bob-key"), [200, 200, 200, 200, 429]);
     assert_eq!(statuses("apikey", "eve-key"), [403; 5]);
 
-    ok(&cluster.run(&["key", "rotate", "bob"]));
+    ok(&cluster.run(&["key", "rotate", "bob", "--overlap", "1h"]));
     assert_fails(&cluster.run(&["import", "kong", KONG, "--create-keys"]), "API key bob was not stored");
 }

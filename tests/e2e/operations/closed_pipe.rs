@@ -172,7 +172,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["key", "find", "a", "--admin", &node],
         &["key", "import", "keys.csv", "--admin", &node],
         &["key", "list", "--admin", &node],
-        &["key", "rotate", "a", "--admin", &node],
+        &["key", "rotate", "a", "--overlap", "0s", "--admin", &node],
         &["key", "delete", "a", "--admin", &node],
         &["revoke", "--tenant", "a", "--admin", &node],
         &["tenant", "set", "a", "--plan", "gold", "--admin", &node],

@@ -64,7 +64,7 @@ fn budgets_apply_to_single_keys_and_models() {
 fn a_key_has_its_own_limits_and_models(cluster: &Cluster) {
     let key = run(cluster, "key create ci --tenant acme --limit per-key=2000 --model small-*");
     assert_eq!(call(cluster, &key, "keys", "small-1", 1), 200);
-    let key = run(cluster, "key rotate ci");
+    let key = run(cluster, "key rotate ci --overlap 1h");
     let status = |model| call(cluster, &key, "keys", model, 1);
     assert_eq!(
         ["busy", "small-1", "small-1"].map(status),

@@ -47,7 +47,7 @@ fn a_provisioner_manages_tenants_and_their_keys_and_nothing_else() {
         ("key create new --tenant acme --scope read --scope admin", "may not use"),
         ("key create operator.new --tenant acme", "is reserved"),
         ("key import admin.csv", "may not use"),
-        ("key rotate support", "may not use"),
+        ("key rotate support --overlap 1h", "may not use"),
         ("key set internal --clear-models", "has no tenant"),
         ("key set old --scope read,admin", "may not use"),
         ("key set support --scope read", "may not use"),
@@ -64,7 +64,7 @@ fn a_provisioner_manages_tenants_and_their_keys_and_nothing_else() {
     // and removing the tenant warns of the key that is left
     ok(&run("tenant set acme --limit credit=20"));
     ok(&run("quota grant credit 5 --tenant acme --id order"));
-    ok(&run("key rotate old"));
+    ok(&run("key rotate old --overlap 1h"));
     ok(&run("key delete old"));
     let removed = run("tenant remove acme");
     let warnings = String::from_utf8_lossy(&removed.stderr);
