@@ -6,6 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER_PERMISSIVE;
+use gateway_io::redactor::KEY_ALPHABET;
 use state::keyring::{KeyHash, Keyring};
 use world::Rng;
 
@@ -13,15 +14,13 @@ use super::identity::{Identity, Validity, Verified};
 
 /// Lets users and secret scanners recognize a key.
 pub const PREFIX: &str = "qg_";
-/// 32 characters, so each encodes 5 bits.
-pub(crate) const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const RANDOM_CHARS: usize = 40;
 
 /// Generates a key with 200 random bits.
 pub fn generate(chance: &dyn Rng) -> String {
     let mut bytes = [0; RANDOM_CHARS];
     chance.fill(&mut bytes);
-    let chars = bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)]));
+    let chars = bytes.iter().map(|byte| char::from(KEY_ALPHABET[usize::from(byte % 32)]));
     PREFIX.chars().chain(chars).collect()
 }
 

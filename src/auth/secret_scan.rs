@@ -1,34 +1,25 @@
 //! Finds the secrets of API keys and operators in text, so that none is stored or shown. Pure.
 //!
-//! A generated secret is recognized by its form, even if the cluster does not know it. An imported one has no
-//! form, so each long word of the text is looked up by its hash.
+//! The [`redactor`] recognizes a generated secret by its form. An imported one has no form, so each long word
+//! of the text is looked up by its hash.
 
 use std::collections::BTreeSet;
 
 use config::redaction::REDACTED;
+pub use gateway_io::redactor::keys as generated;
+use gateway_io::redactor::{self, KEY_CHARS_MIN};
 use state::keyring::Keyring;
 
-use super::api_key::{self, ALPHABET, PREFIX};
+use super::api_key::{self, PREFIX};
 
-/// Fewer than a generated secret has, because one that was cut off still reveals the rest.
-const GENERATED_CHARS_MIN: usize = 32;
 /// A shorter imported secret may equal an ordinary word.
 pub const IMPORTED_BYTES_MIN: usize = 16;
-
-/// The parts of `text` that have the form of a generated secret.
-pub fn generated(text: &str) -> impl Iterator<Item = &str> {
-    text.match_indices(PREFIX).filter_map(move |(start, _)| {
-        let end = start + PREFIX.len();
-        let random = text[end..].bytes().take_while(|byte| ALPHABET.contains(byte)).count();
-        (random >= GENERATED_CHARS_MIN).then(|| &text[start..end + random])
-    })
-}
 
 /// Whether `value` may be a generated secret with a typing error or a line break. An ID such as `qg_order-17` is none.
 pub fn resembles_generated(value: &str) -> bool {
     let random = value.strip_prefix(PREFIX).unwrap_or_default();
     let random = random.bytes().filter(|byte| !byte.is_ascii_whitespace());
-    random.take_while(u8::is_ascii_alphanumeric).count() >= GENERATED_CHARS_MIN
+    random.take_while(u8::is_ascii_alphanumeric).count() >= KEY_CHARS_MIN
 }
 
 /// All secrets in `text`.
@@ -68,8 +59,10 @@ pub fn in_credential<'t>(keyring: &Keyring, value: &'t str) -> Option<&'t str> {
     find(keyring, value).pop_first().or(mistyped)
 }
 
-/// `text` without its secrets.
+/// `text` without its secrets and JWTs.
 pub fn redact(keyring: &Keyring, text: &str) -> String {
     // In reverse order, a secret precedes those that are a prefix of it.
-    find(keyring, text).into_iter().rev().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED))
+    let secrets = find(keyring, text).into_iter().rev();
+    let text = secrets.fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED));
+    redactor::redact(&text, REDACTED).into_owned()
 }

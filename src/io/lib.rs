@@ -11,6 +11,7 @@ pub mod os;
 pub mod outbound;
 pub mod print;
 pub mod proxy_protocol;
+pub mod redactor;
 pub mod restart_budget;
 pub mod stream;
 pub mod unusable;

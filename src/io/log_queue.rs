@@ -9,7 +9,10 @@ use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use config::redaction::REDACTED;
 use parking_lot::{Condvar, Mutex};
+
+use crate::redactor;
 
 /// About 5,000 lines. The batch that is being written can be as large.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -75,7 +78,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
 
     // The process may be about to abort, so wait for the write. A blocked output delays only the first panic.
-    QUEUE.push(text.as_bytes());
+    QUEUE.push(redactor::redact(&text, REDACTED).as_bytes());
     if !QUEUE.is_stalled() {
         QUEUE.flush(PANIC_FLUSH_TIMEOUT);
     }

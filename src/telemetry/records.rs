@@ -15,6 +15,8 @@ use api::monitoring::{
 };
 use config::amount::Unit;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
+use gateway_io::redactor;
+use message::redaction::REDACTED;
 use message::rejection::Rejection;
 use message::request_id::RequestId;
 use quota::Violation;
@@ -255,8 +257,9 @@ impl<R> Ring<R> {
     }
 }
 
+/// Redacts first, because a secret that is cut off may no longer be recognized.
 fn truncate(text: &str) -> Box<str> {
-    text.chars().take(TEXT_CHARS_MAX).collect()
+    redactor::redact(text, REDACTED).chars().take(TEXT_CHARS_MAX).collect()
 }
 
 impl Charge {
@@ -442,6 +445,12 @@ mod tests {
         assert!(ring.admits(UnixMs(100 * RETENTION_MS)) && ring.admits(UnixMs(2 * RETENTION_MS)));
         let is_long = |text: &str| truncate(text).len() > 4 * TEXT_CHARS_MAX;
         assert!(!is_long(&"/ü".repeat(10_000)));
+    }
+
+    #[test]
+    fn a_message_that_quotes_a_secret_is_stored_without_it() {
+        let message = format!("model qg_{} is not allowed", "a2".repeat(20));
+        assert_eq!(&*truncate(&message), "model ... is not allowed");
     }
 
     #[test]

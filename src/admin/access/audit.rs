@@ -19,6 +19,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::printable;
 use config::redaction::REDACTED;
+use gateway_io::redactor;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde_json::Value;
@@ -464,9 +465,9 @@ fn describe_keys(body: &[u8]) -> String {
     what
 }
 
-/// One printable line. A longer text keeps its beginning and its end.
+/// One printable line. A longer text keeps its beginning and its end, so it is redacted while it is whole.
 fn shortened(text: &str, chars_max: usize) -> String {
-    let chars: Vec<char> = printable::line(text).chars().collect();
+    let chars: Vec<char> = printable::line(&redactor::redact(text, REDACTED)).chars().collect();
     if chars.len() <= chars_max {
         return chars.into_iter().collect();
     }

@@ -1,5 +1,5 @@
-//! Rejects a change that has the secret of an API key in place of a name or a value. The audit trail and the
-//! Raft log would keep it, and every viewer could read it.
+//! Rejects a change that has the secret of an API key, an operator's token or a JWT in place of a name or a
+//! value. The audit trail and the Raft log would keep it, and every viewer could read it.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use auth::{api_key, secret_scan};
 use axum::body::Bytes;
 use axum::http::Uri;
 use config::ids::{KeyName, TenantId};
+use gateway_io::redactor;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;
-use state::keyring::Keyring;
+use state::keyring::{Keyring, RevocationScope};
 use state::view::View;
 
 use crate::offload::Lane;
@@ -50,7 +51,7 @@ pub async fn check(
                  does not contain the secret.",
             )));
         }
-        Ok(reject(&view, &text))
+        Ok(reject(&view, &text).or_else(|| reject_jwt(&view, &text)))
     };
     if is_large { admin.offload.run(Lane::Configuration, search).await } else { search() }
 }
@@ -123,6 +124,24 @@ fn reject(view: &View, text: &str) -> Option<AdminRejection> {
         describe(&view.keyring, secret),
         remedy(&view.keyring, secret)
     )))
+}
+
+fn reject_jwt(view: &View, text: &str) -> Option<AdminRejection> {
+    // A record that already has such a name can still be removed.
+    let is_stored = |token: &str| {
+        let mut revoked = view.keyring.revocations().map(|(target, ..)| &target.scope);
+        revoked.any(|scope| matches!(scope, RevocationScope::Subject(subject) if subject.contains(token)))
+            || TenantId::parse(token).is_ok_and(|id| known_tenants::is_declared(view, &id))
+    };
+    if redactor::tokens(text).all(is_stored) {
+        return None;
+    }
+
+    Some(AdminRejection::invalid(
+        "The request has a JWT in place of a name or a value. Nothing was changed, and the token was not \
+         recorded. If it has leaked, run `quorumgate revoke --token-from-stdin`, or revoke its `sub` claim \
+         with `--subject`.",
+    ))
 }
 
 /// A warning for a gateway configuration that has the secret of one of the cluster's keys or operators.

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use config::ids::{RouteName, TenantId, UpstreamName};
 use config::node::{AccessLogFile, AccessLogFormat};
+use gateway_io::redactor;
 use http::{HeaderValue, Version};
+use message::redaction::REDACTED;
 use serde::Serialize;
 use world::UnixMs;
 
@@ -48,6 +50,7 @@ impl LineEncoder {
                 tcp::write_combined(&mut self.line, time, exchange, details)
             }
         }
+        redactor::redact_line(&mut self.line, REDACTED);
         self.line.push(b'\n');
         &self.line
     }
@@ -394,6 +397,25 @@ mod tests {
             "::1 - - [23/Dec/2026:22:17:55 +0000] \"GET /orders?page=2 HTTP/1.0\" 200 100 \"/cart?step=1\" \
              \"-\"\n"
         );
+    }
+
+    #[test]
+    fn no_field_of_a_line_has_a_key_or_a_token() {
+        let key = format!("qg_{}", "a2".repeat(20));
+        for format in [AccessLogFormat::Json, AccessLogFormat::Combined] {
+            let target = Target {
+                uri: format!("/v1/{key}/orders").parse().expect("a URI"),
+                referer: Some(HeaderValue::from_static("/login/eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2ln")),
+                user_agent: HeaderValue::from_bytes(format!("sdk ({key})").as_bytes()).ok(),
+                ..target()
+            };
+
+            let line = line_of(target, None, format, false);
+
+            for redacted in ["/v1/.../orders", "\"/login/...\"", "sdk (...)"] {
+                assert!(line.contains(redacted), "{line}");
+            }
+        }
     }
 
     #[test]

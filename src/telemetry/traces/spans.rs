@@ -277,6 +277,11 @@ mod tests {
     }
 
     #[test]
+    fn a_path_is_exported_without_its_secret() {
+        assert_eq!(truncate(&format!("/v1/qg_{}/orders", "a2".repeat(20))), "/v1/.../orders");
+    }
+
+    #[test]
     fn an_unknown_method_does_not_name_a_span() {
         let span = client_span(&Attempt { method: "PURGE".parse().expect("a method"), ..attempt() }, None, 0);
         assert_eq!(span.name, "HTTP");

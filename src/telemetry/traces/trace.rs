@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::action::Scheme;
+use gateway_io::redactor;
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Version, header};
 use message::caller::Caller;
 use message::received::Arrival;
+use message::redaction::REDACTED;
 use message::request_id::RequestId;
 use message::trace_context::{self, Context};
 use message::{forwarded, head};
@@ -226,6 +228,7 @@ fn authority(host: &HeaderValue) -> Option<Authority> {
     Authority::try_from(host.as_bytes()).ok()
 }
 
+/// Redacts first, because a secret that is cut off may no longer be recognized.
 pub(super) fn truncate(text: &str) -> String {
-    text.chars().take(ATTRIBUTE_CHARS_MAX).collect()
+    redactor::redact(text, REDACTED).chars().take(ATTRIBUTE_CHARS_MAX).collect()
 }

@@ -1,4 +1,4 @@
-//! The secret of an API key is never recorded, wherever a request has it.
+//! Neither the secret of an API key nor a JWT is recorded, wherever a request has it.
 
 use std::fs;
 use std::path::Path;
@@ -9,6 +9,7 @@ use super::{GATEWAY, run};
 use crate::support::{Cluster, assert_fails, request};
 
 const IMPORTED: &str = "sk_live_0123456789abcdefghij";
+const JWT: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl";
 /// Also a valid name, path parameter and message, so that a request fails only because of its secret.
 const FILLER: &str = "1";
 
@@ -103,7 +104,7 @@ fn files_with(folder: &Path, text: &str) -> Vec<String> {
 
 #[test]
 fn a_secret_in_any_field_of_any_operation_reaches_no_log_record_or_backup() {
-    // given a generated and an imported secret
+    // given a generated secret, an imported one and a JWT
     let cluster = Cluster::start(1, GATEWAY);
     let admin = cluster.nodes[0].admin;
     let (generated, _) = run(&cluster, "key create ci --tenant acme");
@@ -116,7 +117,7 @@ fn a_secret_in_any_field_of_any_operation_reaches_no_log_record_or_backup() {
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for (method, operation) in operations.as_object().expect("operations") {
             let probes =
-                [generated.as_str(), IMPORTED].map(|secret| probes(&document, path, operation, secret));
+                [generated.as_str(), IMPORTED, JWT].map(|secret| probes(&document, path, operation, secret));
             for Probe { target, body, caller } in probes.into_iter().flatten() {
                 let headers = [(api::operators::CALLER_HEADER, caller.as_str())];
                 request(admin, &method.to_uppercase(), &target, &headers, &body).expect("it responds");
@@ -132,7 +133,7 @@ fn a_secret_in_any_field_of_any_operation_reaches_no_log_record_or_backup() {
     let shown = lists.map(|list| cluster.admin(0, &format!("/v1/{list}")).body).concat();
     assert!(shown.contains("name=ci token=(redacted)") || shown.contains("name=ci secret=(redacted)"));
     assert!(files_with(cluster.folder.path(), "acme").iter().any(|file| file.ends_with("cluster.backup")));
-    for random_part in [&generated[3..], &IMPORTED[8..]] {
+    for random_part in [&generated[3..], &IMPORTED[8..], &JWT[21..]] {
         assert!(!shown.contains(random_part) && !cluster.log(0).contains(random_part));
         assert_eq!(files_with(cluster.folder.path(), random_part), [""; 0]);
     }
