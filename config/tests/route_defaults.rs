@@ -90,7 +90,7 @@ fn a_diff_compares_effective_values() {
     };
     let inherited = source("timeout: 1m", "");
     assert_eq!(paths(&inherited, &source("timeout: 2m", "")), ["routes.r.timeout", "route_defaults.timeout"]);
-    assert_eq!(paths(&source("", "timeout: 60s"), &inherited), ["route_defaults"]);
+    assert_eq!(paths(&source("", "timeout: 60s"), &inherited), ["route_defaults.timeout"]);
 }
 
 #[test]

@@ -370,7 +370,7 @@ pub struct MemoryPlan {
 /// A value that is added, removed or modified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigChange {
-    /// Such as `routes.checkout.timeout`.
+    /// Such as `routes.checkout.timeout`, or `upstreams.shop.endpoints[2]` for a list item without a name.
     pub path: String,
     /// The old value as one line of YAML. Null if the value is added.
     pub before: Option<String>,

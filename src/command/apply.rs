@@ -408,17 +408,11 @@ fn overridden_lines(tenants: &[String]) -> String {
 /// One line per change, without a final line break.
 pub fn change_lines(changes: &[ConfigChange]) -> String {
     let line = |ConfigChange { path, before, after }: &ConfigChange| match (before, after) {
-        (Some(before), Some(after)) => format!("~ {path}: {} → {}", truncated(before), truncated(after)),
-        (None, Some(after)) => format!("+ {path}: {}", truncated(after)),
-        (before, None) => format!("- {path}: {}", truncated(before.as_deref().unwrap_or("?"))),
+        (Some(before), Some(after)) => format!("~ {path}: {before} → {after}"),
+        (None, Some(after)) => format!("+ {path}: {after}"),
+        (before, None) => format!("- {path}: {}", before.as_deref().unwrap_or("?")),
     };
     changes.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-fn truncated(text: &str) -> String {
-    const CHARS_MAX: usize = 100;
-    let start: String = text.chars().take(CHARS_MAX).collect();
-    if start.len() < text.len() { start + "…" } else { start }
 }
 
 /// A gateway configuration that the cluster has committed.
@@ -539,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_has_a_line_for_each_change() {
+    fn a_plan_has_a_whole_line_for_each_change() {
         let change = |path: &str, before: Option<&str>, after: Option<&str>| ConfigChange {
             path: path.to_owned(),
             before: before.map(str::to_owned),
@@ -551,7 +545,7 @@ mod tests {
             change("flags.c", Some("{}"), None),
         ];
         let lines =
-            format!("~ routes.a.timeout: 5s → 9s\n+ upstreams.b: {}…\n- flags.c: {{}}", "x".repeat(100));
+            format!("~ routes.a.timeout: 5s → 9s\n+ upstreams.b: {}\n- flags.c: {{}}", "x".repeat(200));
         assert_eq!(change_lines(&changes), lines);
     }
 }

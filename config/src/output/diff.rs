@@ -1,6 +1,6 @@
 //! Structural diff of two YAML sources of a gateway configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::{export, gateway};
 /// A value that was added, removed or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
-    /// Such as `routes.checkout.timeout`. List items are identified by their `name`, if they have one.
+    /// Such as `routes.checkout.timeout`. List items are identified by their `name`, or else by their index.
     pub path: String,
     /// The old value, as one line of YAML. `None`: it was added.
     pub before: Option<String>,
@@ -101,27 +101,34 @@ fn compare(path: &str, before: &Value, after: &Value, differences: &mut Vec<Diff
         return;
     }
     let (Some(old), Some(new)) = (parts(before), parts(after)) else {
-        let before = Some(show(before));
-        let after = Some(show(after));
-        return differences.push(Difference { path: path.to_owned(), before, after });
+        let whole =
+            || Difference { path: path.to_owned(), before: Some(show(before)), after: Some(show(after)) };
+        return differences.extend(item_differences(path, before, after).unwrap_or_else(|| vec![whole()]));
     };
 
-    let path_of = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
     let old_by_name = by_name(&old);
     let new_by_name = by_name(&new);
     let count_before = differences.len();
     for (name, node) in &new {
         match old_by_name.get(name.as_str()) {
-            Some(old) => compare(&path_of(name), &old.value, &node.value, differences),
-            None => differences.push(Difference {
-                path: path_of(name),
-                before: None,
-                after: Some(show(&node.value)),
-            }),
+            Some(old) => compare(&join(path, name), &old.value, &node.value, differences),
+            None => {
+                let added = entries(path, name, &node.value).into_iter();
+                differences.extend(added.map(|(path, value)| Difference {
+                    path,
+                    before: None,
+                    after: Some(value),
+                }));
+            }
         }
     }
     for (name, node) in old.iter().filter(|(name, _)| !new_by_name.contains_key(name.as_str())) {
-        differences.push(Difference { path: path_of(name), before: Some(show(&node.value)), after: None });
+        let removed = entries(path, name, &node.value).into_iter();
+        differences.extend(removed.map(|(path, value)| Difference {
+            path,
+            before: Some(value),
+            after: None,
+        }));
     }
 
     // Two lists that differ in no item differ in their order.
@@ -133,6 +140,62 @@ fn compare(path: &str, before: &Value, after: &Value, differences: &mut Vec<Diff
         let after = Some(names(&new));
         differences.push(Difference { path: path.to_owned(), before, after });
     }
+}
+
+fn join(parent: &str, name: &str) -> String {
+    if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
+}
+
+/// The paths and values that show an added or removed part. A top-level section such as `routes` can have
+/// thousands of entries, so each is listed separately.
+fn entries(parent: &str, name: &str, value: &Value) -> Vec<(String, String)> {
+    match parts(value) {
+        Some(entries) if parent.is_empty() && !entries.is_empty() => {
+            entries.iter().map(|(entry, node)| (join(name, entry), show(&node.value))).collect()
+        }
+        _ => vec![(join(parent, name), show(value))],
+    }
+}
+
+/// The items that only one of two lists has, each with its index in that list. `None` unless both values are
+/// lists that share some items, in the same order.
+fn item_differences(path: &str, before: &Value, after: &Value) -> Option<Vec<Difference>> {
+    let (Value::List(old), Value::List(new)) = (before, after) else { return None };
+    let [old, new] = [old, new].map(|items| Vec::from_iter(items.iter().map(|item| show(&item.value))));
+    let (shared_before, mut removed) = split_shared(&old, &new);
+    let (shared_after, mut added) = split_shared(&new, &old);
+    if shared_before.is_empty() || shared_before != shared_after {
+        return None;
+    }
+
+    let indexes = BTreeSet::from_iter(removed.keys().chain(added.keys()).copied());
+    let difference = |index: usize| Difference {
+        path: format!("{path}[{index}]"),
+        before: removed.remove(&index),
+        after: added.remove(&index),
+    };
+    Some(indexes.into_iter().map(difference).collect())
+}
+
+/// The items that `other` has too, and the rest by index. A repeated item is shared as often as `other` has it.
+fn split_shared<'a>(items: &'a [String], other: &[String]) -> (Vec<&'a String>, BTreeMap<usize, String>) {
+    let mut unmatched = BTreeMap::<&String, usize>::new();
+    for item in other {
+        *unmatched.entry(item).or_default() += 1;
+    }
+
+    let mut shared = Vec::new();
+    let mut rest = BTreeMap::new();
+    for (index, item) in items.iter().enumerate() {
+        match unmatched.get_mut(item) {
+            Some(count) if *count > 0 => {
+                *count -= 1;
+                shared.push(item);
+            }
+            _ => drop(rest.insert(index, item.clone())),
+        }
+    }
+    (shared, rest)
 }
 
 /// Indexes `parts` by name. The first of several with one name wins.
@@ -207,7 +270,11 @@ routes:
 ";
 
     fn lines(after: &str) -> Vec<String> {
-        let found = differences(BEFORE, after).expect("both are YAML");
+        lines_between(BEFORE, after)
+    }
+
+    fn lines_between(before: &str, after: &str) -> Vec<String> {
+        let found = differences(before, after).expect("both are YAML");
         let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
         found.iter().map(|it| format!("{}: {} > {}", it.path, text(&it.before), text(&it.after))).collect()
     }
@@ -225,11 +292,37 @@ routes:
         assert_eq!(
             lines(after),
             [
-                "upstreams.shop.endpoints: [\"http://a:1\"] > [\"http://a:1\", \"http://a:2\"]",
+                "upstreams.shop.endpoints[1]: - > \"http://a:2\"",
                 "upstreams.old: {endpoints: \"http://b:1\"} > -",
                 "routes.search.timeout: - > 1s",
                 "routes.beta: - > {name: beta, match: {path: /beta}, upstream: shop}",
                 "routes.checkout.timeout: 5s > 9s",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_list_shows_the_items_that_differ_unless_it_is_reordered_or_replaced() {
+        for (after, expected) in [
+            ("[a, b, c, d]", &["allow[3]: - > d"][..]),
+            ("[a, x, c]", &["allow[1]: b > x"]),
+            ("[b, c, c]", &["allow[0]: a > -", "allow[2]: - > c"]),
+            ("[c, b, x]", &["allow: [a, b, c] > [c, b, x]"]),
+            ("[x]", &["allow: [a, b, c] > [x]"]),
+        ] {
+            assert_eq!(lines_between("allow: [a, b, c]", &format!("allow: {after}")), expected);
+        }
+    }
+
+    #[test]
+    fn an_added_or_removed_section_lists_each_entry() {
+        assert_eq!(
+            lines_between("flags: {a: 1, b: 2}", "tcp_routes: [{name: redis, access: public}]\ncors: {}"),
+            [
+                "tcp_routes.redis: - > {name: redis, access: public}",
+                "cors: - > {}",
+                "flags.a: 1 > -",
+                "flags.b: 2 > -"
             ]
         );
     }
