@@ -107,6 +107,37 @@ fn server_tools_are_billed_by_their_calls() {
 }
 
 #[test]
+fn only_the_searches_that_the_provider_bills_are_billed() {
+    let search = json!({"type": "web_search_call", "action": {"type": "search"}});
+    let tool_usage = |searches| json!({"web_search": {"num_requests": searches}});
+    let created = json!({"response": {"output": [], "tool_usage": tool_usage(0)}});
+    for (reported, expected) in
+        [(tool_usage(0), 0), (tool_usage(1), 10_000), (tool_usage(3), 30_000), (Value::Null, 20_000)]
+    {
+        let completed = json!({"response": {"output": [search, search], "tool_usage": reported}});
+        let usage = measure(quoted(Api::OpenaiResponses, "tight", &json!({})), &[&created, &completed]);
+        assert_eq!(millionths(usage.cost), expected, "{reported}");
+    }
+
+    let grounded =
+        |queries: Value| json!({"candidates": [{"groundingMetadata": {"webSearchQueries": queries}}]});
+    let events = [&grounded(json!(["a", "", "a", "b", "a"])), &grounded(json!(["b", "c"]))];
+    assert_eq!(millionths(measure(quoted(Api::Gemini, "tight", &json!({})), &events).cost), 30_000);
+}
+
+#[test]
+fn the_tokens_of_a_generated_image_count_but_have_no_price_of_their_own() {
+    let response = json!({
+        "usage": {"input_tokens": 10, "output_tokens": 5, "total_tokens": 15},
+        "tool_usage": {"image_gen": {"input_tokens": 300, "cached_tokens": 100, "output_tokens": 7_000}},
+    });
+    let usage = measure(quoted(Api::OpenaiResponses, "tight", &json!({})), &[&json!({"response": response})]);
+
+    assert_eq!((usage.cost.tokens, millionths(usage.cost)), (Some(7_315), 10 + 25));
+    assert_eq!((usage.input_tokens, usage.cached_tokens, usage.output_tokens), (310, 100, 7_005));
+}
+
+#[test]
 fn an_offered_tool_without_a_price_is_counted_unless_the_operator_rejects_it() {
     let body = br#"{"tools":[{"type":"web_search"}],"tool_choice":"auto"}"#;
     let offer = |unpriced_tools| {

@@ -91,7 +91,10 @@ impl Billing {
         let is_complete = usage.is_final(api, is_stream, body == BodyState::Complete);
         let has_run = usage.has_content || (is_complete && !usage.has_failed);
         let (tools, unpriced_tool_calls) = self.price_tools(main, has_run);
-        let total = tokens + tools;
+        // The price of a generated image covers its tokens.
+        let image_input = main.get(Count::ImageToolInput);
+        let image_output = main.get(Count::ImageToolOutput);
+        let total = tokens + tools + Subtotal::of(image_input + image_output, 0);
         self.warn_of_exceeded_limits(main);
 
         let is_cut = is_stream && body != BodyState::Open && !usage.has_finished();
@@ -108,9 +111,9 @@ impl Billing {
             lost_max: unreported.map(|subtotal| self.prices.cost(subtotal)),
             delivered,
             has_failed: usage.has_failed || is_cut || is_empty,
-            input_tokens: sum(Counts::input),
-            cached_tokens: sum(Counts::cached),
-            output_tokens: sum(Counts::output),
+            input_tokens: sum(Counts::input) + image_input,
+            cached_tokens: sum(Counts::cached) + main.get(Count::ImageToolCacheRead).min(image_input),
+            output_tokens: sum(Counts::output) + image_output,
             unpriced_tool_calls,
         }
     }

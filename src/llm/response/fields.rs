@@ -34,6 +34,11 @@ pub enum Count {
     Reasoning,
     AudioOutput,
     ImageOutput,
+    /// The tokens of OpenAI's image tool, which no other count includes.
+    ImageToolInput,
+    ImageToolCacheRead,
+    ImageToolOutput,
+    /// The searches that the provider bills.
     WebSearches,
     FileSearches,
     GeneratedImages,

@@ -3,6 +3,9 @@
 //! Streams repeat cumulative figures, so events are never added up. For each count the highest value applies,
 //! because some servers send zeros in their last event.
 
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use config::amount::Unit;
 use config::meter::Api;
 
@@ -25,6 +28,9 @@ const PLAIN_BLOCKS: [&str; 11] = [
     "thinking",
     "tool_use",
 ];
+
+/// The most distinct queries that are remembered, and billed, for one response.
+const SEARCH_QUERIES_MAX: usize = 1_000;
 
 /// What a response has begun with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +64,8 @@ pub struct ReportedUsage {
     is_valid: [Option<bool>; COUNTS],
     /// Anthropic's last `input_tokens` other than 0.
     uncached_input: u32,
+    /// The hashes of Gemini's search queries.
+    search_queries: BTreeSet<u64>,
     pub tier: Option<String>,
     pub speed: Option<String>,
     pub region: Option<String>,
@@ -90,11 +98,15 @@ impl ReportedUsage {
                     if !captures.is_element() {
                         self.is_valid[count as usize] = Some(value.is_some());
                     }
+                    // The provider's own count leaves out the searches in the output that it does not bill.
+                    if count == Count::WebSearches && value.is_some() {
+                        self.elements.main[count] = 0;
+                    }
                 }
                 Field::Tier => record_name(&mut self.tier, text),
                 Field::Speed => record_name(&mut self.speed, text),
                 Field::Region => record_name(&mut self.region, text),
-                Field::SearchQuery if text != b"\"\"" => self.elements.main.increase(Count::WebSearches, 1),
+                Field::SearchQuery if text != b"\"\"" => self.add_search_query(captures, path),
                 Field::BlockType => {
                     *self.are_blocks_plain.get_or_insert(true) &= PLAIN_BLOCKS.contains(&unquoted(text));
                 }
@@ -157,6 +169,15 @@ impl ReportedUsage {
         self.uncounted_bytes += bytes;
         if self.progress == Progress::Pending {
             self.progress = Progress::Content;
+        }
+    }
+
+    /// Gemini bills each distinct query once. Overlong queries are told apart only by their length.
+    fn add_search_query(&mut self, captures: &Captures, path: usize) {
+        let query = (path, captures.get(path), captures.length(path));
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(query);
+        if self.search_queries.len() < SEARCH_QUERIES_MAX && self.search_queries.insert(hash) {
+            self.parts.main.increase(Count::WebSearches, 1);
         }
     }
 
