@@ -138,6 +138,34 @@ fn the_tokens_of_a_generated_image_count_but_have_no_price_of_their_own() {
 }
 
 #[test]
+fn a_refusal_is_free_only_before_any_output_and_in_some_categories() {
+    for (category, output_tokens, is_free) in [
+        (Some("cyber"), 0, true),
+        (None, 0, true),
+        (Some("cyber"), 3, false),
+        (Some("bio"), 0, false),
+        (Some("a_new_category"), 0, false),
+    ] {
+        let details = json!({"type": "refusal", "category": category});
+        let counts = json!({"input_tokens": 100, "output_tokens": output_tokens});
+        let whole =
+            json!({"content": [], "stop_reason": "refusal", "stop_details": details, "usage": counts});
+        let start = json!({"message": {"content": [], "usage": {"input_tokens": 100, "output_tokens": 0}}});
+        let delta = json!({"delta": {"stop_reason": "refusal", "stop_details": details}, "usage": counts});
+        let text = json!({"delta": {"text": "Hi"}});
+        let outcome = |events: &[&Value]| {
+            let usage = measure(quoted(Api::Anthropic, "tight", &json!({})), events);
+            (millionths(usage.cost), usage.free_tokens, usage.is_complete)
+        };
+
+        let billed = (100 + 5 * output_tokens, 0, true);
+        let expected = if is_free { (0, 100, true) } else { billed };
+        assert_eq!([outcome(&[&whole]), outcome(&[&start, &delta])], [expected; 2], "{whole}");
+        assert_eq!(outcome(&[&start, &text, &delta]), billed, "{whole}");
+    }
+}
+
+#[test]
 fn an_offered_tool_without_a_price_is_counted_unless_the_operator_rejects_it() {
     let body = br#"{"tools":[{"type":"web_search"}],"tool_choice":"auto"}"#;
     let offer = |unpriced_tools| {

@@ -55,6 +55,8 @@ pub struct Measurement {
     pub input_tokens: u64,
     pub cached_tokens: u64,
     pub output_tokens: u64,
+    /// The tokens that `cost` leaves out, because the provider has processed them without billing them.
+    pub free_tokens: u64,
     /// The calls that `cost` leaves out, by the key that the model lacks in `per_tool_call`.
     pub unpriced_tool_calls: Vec<(&'static str, u64)>,
 }

@@ -84,12 +84,17 @@ impl Billing {
         let main = &self.with_assumed_details(api, usage);
         let conditions = self.conditions(api, usage);
         let advisor_prices = self.advisor_prices.as_deref().unwrap_or(&self.prices);
-        let tokens = self.price(&self.prices, main, conditions)
+        let (billed, free_tokens) = if usage.is_free_refusal {
+            (Subtotal::default(), main.input() + main.output())
+        } else {
+            (self.price(&self.prices, main, conditions), 0)
+        };
+        let tokens = billed
             + self.price(&self.prices, extra, conditions)
             + self.price(advisor_prices, advisor, Conditions { tier: None, ..conditions });
 
         let is_complete = usage.is_final(api, is_stream, body == BodyState::Complete);
-        let has_run = usage.has_content || (is_complete && !usage.has_failed);
+        let has_run = usage.has_content || (is_complete && !usage.has_failed && !usage.is_free_refusal);
         let (tools, unpriced_tool_calls) = self.price_tools(main, has_run);
         // The price of a generated image covers its tokens.
         let image_input = main.get(Count::ImageToolInput);
@@ -114,6 +119,7 @@ impl Billing {
             input_tokens: sum(Counts::input) + image_input,
             cached_tokens: sum(Counts::cached) + main.get(Count::ImageToolCacheRead).min(image_input),
             output_tokens: sum(Counts::output) + image_output,
+            free_tokens,
             unpriced_tool_calls,
         }
     }

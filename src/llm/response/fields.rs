@@ -79,6 +79,9 @@ pub enum Field {
     Metadata,
     /// Present once the model has finished. More usage may follow.
     FinishReason,
+    /// Why Anthropic's model has stopped and, if it has refused, under which policy.
+    StopReason,
+    RefusalCategory,
     EventType,
     Error,
     ErrorCode,

@@ -29,6 +29,9 @@ const PLAIN_BLOCKS: [&str; 11] = [
     "tool_use",
 ];
 
+/// Anthropic does not bill a refusal before any output in these categories, or without one.
+const FREE_REFUSAL_CATEGORIES: [&str; 3] = ["cryptanalysis", "cyber", "general_harms"];
+
 /// The most distinct queries that are remembered, and billed, for one response.
 const SEARCH_QUERIES_MAX: usize = 1_000;
 
@@ -79,6 +82,8 @@ pub struct ReportedUsage {
     pub has_failed: bool,
     /// An error has blamed the request.
     pub is_rejected: bool,
+    /// The model has refused, and the provider does not bill the input that it reports.
+    pub is_free_refusal: bool,
     has_finish_reason: bool,
     has_last_event: bool,
 }
@@ -141,6 +146,13 @@ impl ReportedUsage {
             return;
         }
         self.add_totals(api, counts);
+
+        if fields.word(captures, Field::StopReason) == Some("refusal") {
+            let category = fields.word(captures, Field::RefusalCategory);
+            let has_output = self.has_content || counts.output() > 0;
+            self.is_free_refusal =
+                !has_output && category.is_none_or(|it| FREE_REFUSAL_CATEGORIES.contains(&it));
+        }
 
         if is_error {
             let error_type = fields.word(captures, Field::ErrorType);

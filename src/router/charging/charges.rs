@@ -140,6 +140,8 @@ pub struct CostRule {
     pub source: CostSource,
     /// [`Quota::exclude_cached`].
     pub excludes_cached: bool,
+    /// A rate limit of tokens protects the provider's capacity, so it also counts what is not billed.
+    pub counts_free_tokens: bool,
 }
 
 /// Amounts are scaled as by [`Unit::scale`].
@@ -189,6 +191,7 @@ impl CostRule {
             unit: quota.unit,
             source,
             excludes_cached: quota.exclude_cached,
+            counts_free_tokens: quota.kind() == QuotaKind::Rate && quota.unit == Unit::Tokens,
         })
     }
 
@@ -216,7 +219,8 @@ impl CostRule {
     /// What a response has used in this quota.
     pub fn measured(&self, measurement: &cost::Measurement) -> Option<u64> {
         let excluded = if self.excludes_cached { measurement.cached_tokens } else { 0 };
-        Some(measurement.cost.in_unit(self.unit)?.saturating_sub(excluded))
+        let free = if self.counts_free_tokens { measurement.free_tokens } else { 0 };
+        Some(measurement.cost.in_unit(self.unit)?.saturating_add(free).saturating_sub(excluded))
     }
 
     /// What a request reserves. `metered` is the worst case according to the route's meter.

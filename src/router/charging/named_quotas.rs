@@ -163,6 +163,12 @@ impl NamedQuota {
 
     fn cost(&self, source: CostSource) -> Arc<CostRule> {
         let Quota { name, unit, .. } = &*self.quota;
-        Arc::new(CostRule { quota: name.clone(), unit: *unit, source, excludes_cached: false })
+        Arc::new(CostRule {
+            quota: name.clone(),
+            unit: *unit,
+            source,
+            excludes_cached: false,
+            counts_free_tokens: false,
+        })
     }
 }

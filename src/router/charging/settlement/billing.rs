@@ -256,7 +256,13 @@ mod tests {
 
     fn rule(source: CostSource, unit: &str) -> CostRule {
         let quota = QuotaName::parse("q").expect("a name");
-        CostRule { quota, unit: Unit::parse(unit).expect("a unit"), source, excludes_cached: false }
+        CostRule {
+            quota,
+            unit: Unit::parse(unit).expect("a unit"),
+            source,
+            excludes_cached: false,
+            counts_free_tokens: false,
+        }
     }
 
     fn by_header(unit: &str) -> CostRule {
@@ -340,6 +346,21 @@ mod tests {
                 Measurement { cost: tokens(30), lost_max: Some(tokens(unknown)), ..Measurement::default() };
             let end = Stage::End(Evidence { measurement: Some(&measurement), ..Evidence::default() });
             assert_eq!(bill(&rule(CostSource::Meter, "tokens"), end), Some((30, lost, CostMissing)));
+        }
+    }
+
+    #[test]
+    fn free_tokens_count_only_in_a_rate_limit() {
+        let quotas = "quotas: {budget: {key: all, unit: tokens, limit: 900, period: day}, \
+                      rate: {key: all, unit: tokens, limit: 900/min}}\nroutes: []";
+        let configuration = config::gateway::parse(quotas).expect("it is valid").value;
+        let cost = Cost { tokens: Some(0), money: None };
+        let measurement = Measurement { cost, is_complete: true, free_tokens: 30, ..Measurement::default() };
+
+        for (name, used) in [("budget", 0), ("rate", 30)] {
+            let quota = configuration.quota(name).expect("it is defined");
+            let rule = CostRule::compile(quota, &config::cost::Cost::Metered).expect("a valid cost");
+            assert_eq!(Bill::measured(&rule, RESERVED, &measurement), Bill::charged(used), "{name}");
         }
     }
 
