@@ -12,6 +12,9 @@ use quota::cost::Cost;
 use super::decimal::BILLION;
 
 const MILLION: u128 = 1_000_000;
+/// What a call of a tool without a price deducts from a budget, in billionths. A web search costs about this
+/// much in dollars.
+const ASSUMED_CALL_PRICE: u128 = BILLION / 100;
 
 /// Tokens with a price of their own. Each token is of exactly one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,6 +112,15 @@ impl Subtotal {
     pub fn of(tokens: u64, billionths_per_million: u128) -> Self {
         Self { tokens, money: billionths_per_million.saturating_mul(tokens.into()) }
     }
+
+    /// What is assumed for the calls of a tool without a price.
+    pub fn of_unpriced_calls(calls: u64) -> Self {
+        Self::of_calls(calls, ASSUMED_CALL_PRICE)
+    }
+
+    fn of_calls(calls: u64, billionths: u128) -> Self {
+        Self { tokens: 0, money: billionths.saturating_mul(MILLION * u128::from(calls)) }
+    }
 }
 
 impl Add for Subtotal {
@@ -185,7 +197,7 @@ impl PriceList {
             ServerTool::CodeExecution => tools.and_then(|it| it.code_execution).ok_or("code_execution"),
             ServerTool::ImageGeneration => tools.and_then(|it| it.image_generation).ok_or("image_generation"),
         }?;
-        Ok(Subtotal { tokens: 0, money: price.to_billionths().saturating_mul(MILLION * u128::from(calls)) })
+        Ok(Subtotal::of_calls(calls, price.to_billionths()))
     }
 
     /// The price of a million tokens, in billionths.

@@ -173,10 +173,18 @@ fn an_offered_tool_without_a_price_is_counted_unless_the_operator_rejects_it() {
     };
     assert!(offer(UnpricedTools::Reject).is_err());
 
-    for (item, expected) in [("message", vec![]), ("web_search_call", vec![("web_search", 2)])] {
+    assert_eq!(
+        millionths(offer(UnpricedTools::Forward).expect("it is forwarded").reservation),
+        135_000 + 100_000
+    );
+
+    for (item, expected, assumed) in
+        [("message", vec![], 0), ("web_search_call", vec![("web_search", 2)], 20_000)]
+    {
         let response = json!({"output": [{"type": item}, {"type": item}], "usage": {"input_tokens": 1}});
         let usage = measure(offer(UnpricedTools::Forward).expect("it is forwarded"), &[&response]);
         assert_eq!((millionths(usage.cost), usage.unpriced_tool_calls), (10, expected));
+        assert_eq!((millionths(usage.assumed_cost), usage.assumed_cost.tokens), (assumed, Some(0)));
     }
 }
 

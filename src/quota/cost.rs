@@ -59,6 +59,8 @@ pub struct Measurement {
     pub free_tokens: u64,
     /// The calls that `cost` leaves out, by the key that the model lacks in `per_tool_call`.
     pub unpriced_tool_calls: Vec<(&'static str, u64)>,
+    /// What those calls deduct from a budget. Their real cost is unknown, so it is lost and not billed.
+    pub assumed_cost: Cost,
 }
 
 /// Reads the usage from an upstream's response, before compression. It is not called for the gateway's own

@@ -200,8 +200,13 @@ impl Request {
         let mut total = Subtotal::default();
         for (&tool, max_uses) in &self.features.tools {
             let calls_max = max_uses.or(self.tool_calls_max).unwrap_or(TOOL_CALLS);
-            let calls = if self.is_billed_once(tool) { 1 } else { self.estimate.share(calls_max.into()) };
-            total = total + prices.price_of_calls(tool, calls).unwrap_or_default();
+            let calls = self.estimate.share(calls_max.into());
+            let reserved = if self.is_billed_once(tool) {
+                prices.price_of_calls(tool, 1).unwrap_or_default()
+            } else {
+                prices.price_of_calls(tool, calls).unwrap_or_else(|_| Subtotal::of_unpriced_calls(calls))
+            };
+            total = total + reserved;
         }
         total
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use config::ids::ModelName;
 use config::meter::{Api, Estimate};
 use config::prices::STANDARD_NAMES;
-use quota::cost::{Delivered, Measurement};
+use quota::cost::{Cost, Delivered, Measurement};
 
 use super::counts::Counts;
 use super::fields::Count;
@@ -121,6 +121,7 @@ impl Billing {
             output_tokens: sum(Counts::output) + image_output,
             free_tokens,
             unpriced_tool_calls,
+            assumed_cost: self.assumed_cost(main),
         }
     }
 
@@ -204,6 +205,13 @@ impl Billing {
             }
         }
         (total, unpriced)
+    }
+
+    /// For the reported calls of tools without a price. A tool that was only offered may not have run.
+    fn assumed_cost(&self, counts: &Counts) -> Cost {
+        let unpriced = COUNTED_TOOLS.iter().filter(|(tool, _)| self.prices.price_of_calls(*tool, 0).is_err());
+        let calls = unpriced.map(|(_, count)| counts.get(*count)).sum();
+        self.prices.cost(Subtotal::of_unpriced_calls(calls))
     }
 
     fn price(&self, prices: &PriceList, counts: &Counts, conditions: Conditions<'_>) -> Subtotal {

@@ -157,16 +157,17 @@ impl Bill {
             return Self::unknown(reserved, SettlementOutcome::CostMissing);
         };
         let used = used.min(Unit::SCALED_MAX);
+        let assumed = measurement.assumed_cost.in_unit(cost.unit).unwrap_or(0).min(Unit::SCALED_MAX);
         if measurement.is_complete {
-            return Self::charged(used);
+            return Self { lost: assumed, ..Self::charged(used) };
         }
 
         let unused = reserved.saturating_sub(used);
         let lost = match measurement.lost_max.and_then(|lost| lost.in_unit(cost.unit)) {
-            Some(lost_max) => unused.min(lost_max),
+            Some(lost_max) => unused.min(lost_max.saturating_add(assumed)),
             None => unused,
         };
-        Self { used, lost, waived: 0, outcome: SettlementOutcome::CostMissing }
+        Self { used, lost: lost.max(assumed), waived: 0, outcome: SettlementOutcome::CostMissing }
     }
 }
 
@@ -361,6 +362,24 @@ mod tests {
             let quota = configuration.quota(name).expect("it is defined");
             let rule = CostRule::compile(quota, &config::cost::Cost::Metered).expect("a valid cost");
             assert_eq!(Bill::measured(&rule, RESERVED, &measurement), Bill::charged(used), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_assumed_cost_is_lost_and_not_billed() {
+        let money = |money| Cost { tokens: None, money: Some(money) };
+        for (assumed, is_complete, lost) in
+            [(20, true, 20), (500, true, 500), (20, false, 25), (500, false, 500)]
+        {
+            let measurement = Measurement {
+                cost: money(30),
+                assumed_cost: money(assumed),
+                lost_max: Some(money(5)),
+                is_complete,
+                ..Measurement::default()
+            };
+            let bill = Bill::measured(&rule(CostSource::Meter, "USD"), RESERVED, &measurement);
+            assert_eq!((bill.used, bill.lost, bill.waived), (30, lost, 0), "{measurement:?}");
         }
     }
 
