@@ -1,6 +1,6 @@
 //! Routing by model: how names are resolved, what is stored, and the diagnostics.
 
-use quorumgate_config::diagnostic::render;
+use quorumgate_config::diagnostic::{Severity, render};
 use quorumgate_config::gateway::{self, GatewayConfiguration};
 use quorumgate_config::model_routing::ModelMatch;
 
@@ -86,26 +86,59 @@ fn wrong_references_and_surprising_combinations_are_reported() {
         ("meter: {", "meter: {models: gpt-5, ", "not used by any route"),
         ("upstream: other", "upstream: other, api: gemini", "a fallback with the same `api`"),
         ("openai-responses", "anthropic", "set the model's `api`"),
-        ("{api_keys: true}", "public", "without authentication"),
         ("routes:", "teams: {pay: {upstreams: main}}\nroutes:", "team `pay` is not granted"),
-        ("meter:", "rewrite: {prefix: /openai/deployments/prod}, meter:", "runs the deployment `prod`"),
-        ("model: real", "model: gpt-6", "call `smart` as `gpt-6`"),
     ] {
         let found = diagnostics(&VALID.replace(from, to));
         assert!(found.contains(expected), "{to}: {found}");
     }
 }
 
-#[test]
-fn an_open_route_warns_of_a_listed_fallback_on_the_operators_account() {
-    let warning = "can use `other/spare` with your credential";
-    let authenticated = VALID.replace("meter: {", "meter: {models: [smart, other/*], ");
-    let open = authenticated.replace("{api_keys: true}", "public");
-    let found = diagnostics(&open);
-    assert!(found.contains(warning), "{found}");
+/// The sentences of the unsafe settings.
+fn unsafe_settings(text: &str) -> Vec<String> {
+    let findings = gateway::parse(&complete(text)).expect("it is valid").warnings;
+    findings.into_iter().filter(|it| it.severity == Severity::Unsafe).map(|it| it.found).collect()
+}
 
-    for harmless in [authenticated, open.replace(", credential: {env: KEY}", "")] {
-        let found = diagnostics(&harmless);
-        assert!(!found.contains(warning), "{found}");
+#[track_caller]
+fn assert_unsafe(text: &str, expected: &str) {
+    let found = unsafe_settings(text);
+    assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+}
+
+#[test]
+fn an_open_route_must_not_reach_a_model_on_the_operators_account() {
+    let open = VALID.replace("{api_keys: true}", "public");
+    let listed = open.replace("meter: {", "meter: {models: [smart, other/*], ");
+    assert_unsafe(&open, "without authentication");
+    assert_unsafe(&listed, "can use `other/spare` with your credential");
+
+    for text in [open, listed] {
+        for (from, to) in [
+            ("public", "{api_keys: true}"),
+            ("public", "public, ip_restriction: {allow: [10.0.0.0/8]}"),
+            (", credential: {env: KEY}", ""),
+        ] {
+            assert_eq!(unsafe_settings(&text.replace(from, to)), [""; 0], "{to}");
+        }
     }
+}
+
+#[test]
+fn a_pattern_must_not_be_a_cheaper_name_for_a_model_of_its_upstream() {
+    let aliased = VALID.replace("model: real", "model: gpt-6");
+    assert_unsafe(&aliased, "call `smart` as `gpt-6`");
+
+    let at_another_provider = aliased.replace("meter: {", "meter: {models: [gpt-*], ")
+        + "- {name: b, match: {path: /b}, upstream: other, access: {api_keys: true}, \
+           meter: {api: openai-chat, models: [smart]}}";
+    assert_eq!(unsafe_settings(&at_another_provider), [""; 0]);
+}
+
+#[test]
+fn a_route_to_one_deployment_must_not_offer_several_prices() {
+    let rewritten = VALID.replace("meter:", "rewrite: {prefix: /openai/deployments/prod}, meter:");
+    assert_unsafe(&rewritten, "runs the deployment `prod`");
+
+    let one_price = rewritten.replace("meter: {", "meter: {models: [gpt-5, gpt-*-pro], ");
+    assert_eq!(unsafe_settings(&one_price), [""; 0]);
 }

@@ -13,7 +13,7 @@ use crate::descriptor::DescriptorRule;
 use crate::findings::{Findings, ValuePath};
 use crate::flag::Flag;
 use crate::identity::Issuer;
-use crate::ids::{PlanName, TenantId};
+use crate::ids::{PlanName, TenantId, UpstreamName};
 use crate::ip_restriction::IpRestriction;
 use crate::listener::Listener;
 use crate::meter::Model;
@@ -242,6 +242,20 @@ impl GatewayConfiguration {
         let mut variant = route.clone();
         variant.charges.retain(|charge| !self.needs_identity(charge.quota.as_str()));
         variant
+    }
+
+    /// Whether a client needs neither a credential nor a listed address to use `route`.
+    pub fn is_open(&self, route: &Route) -> bool {
+        let mut ip_lists = self.ip_restriction.iter().chain(&route.ip_restriction);
+        route.access.required().is_none()
+            && route.forward_auth.is_none()
+            && route.matches.sources.is_empty()
+            && ip_lists.all(|lists| lists.allow.is_empty())
+    }
+
+    /// Whether the gateway sends the operator's credential to this upstream.
+    pub fn has_credential(&self, upstream: &UpstreamName) -> bool {
+        self.upstreams.iter().any(|it| it.name == *upstream && it.credential.is_some())
     }
 
     pub fn listener(&self, name: &str) -> Option<&Listener> {

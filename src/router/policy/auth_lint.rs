@@ -28,7 +28,12 @@ pub(crate) fn findings(configuration: &GatewayConfiguration, programs: &Programs
 
 /// An unsafe setting. For a generated route it is a warning, so that one Kubernetes object cannot block the
 /// configuration of all others.
-fn finding(route: &Route, path: String, sentence: impl Into<String>, help: impl Into<String>) -> Diagnostic {
+pub(super) fn finding(
+    route: &Route,
+    path: String,
+    sentence: impl Into<String>,
+    help: impl Into<String>,
+) -> Diagnostic {
     if is_generated(route.name.as_str()) {
         Diagnostic::warning_at(path, sentence, help)
     } else {

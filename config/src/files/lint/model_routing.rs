@@ -1,4 +1,5 @@
 //! Fallbacks that are never tried, and models that are reachable in a way that the operator may not intend.
+//! It is unsafe if a client can avoid a model's price, or spend a provider's key without authentication.
 
 use crate::action::Action;
 use crate::configuration::GatewayConfiguration;
@@ -16,26 +17,34 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
         let Some(meter) = &route.meter else { continue };
         let route_path = routes.index(index);
         let path = route_path.key("meter");
-        // One warning of each kind is enough for a route.
+
+        // One finding of each kind is enough for a route.
         let served = || route.served_models(models);
         let warnings = [
             served().find_map(|model| unusable_fallback(models, meter, model)),
             served().find_map(|model| undeclared_api(meter, model)),
             served().find_map(|model| unexpected_upstream(configuration, route, model)),
-            served().find_map(|model| unauthenticated_fallback(configuration, route, meter, model)),
-            served().find_map(|model| cheaper_alias(models, route, model)),
-            ambiguous_deployment(models, route),
         ];
         for (sentence, help) in warnings.into_iter().flatten() {
             findings.warning(&path, sentence, help);
+        }
+
+        let unsafe_settings = [
+            served().find_map(|model| unauthenticated_upstream(configuration, route, model)),
+            served().find_map(|model| unauthenticated_fallback(configuration, route, meter, model)),
+            served().find_map(|model| cheaper_alias(configuration, route, model)),
+            ambiguous_deployment(models, route),
+        ];
+        for (sentence, help) in unsafe_settings.into_iter().flatten() {
+            findings.unsafe_setting(&path, sentence, help);
         }
     }
 }
 
 /// A sentence and its help.
-type Warning = (String, &'static str);
+type Finding = (String, &'static str);
 
-fn unusable_fallback(models: &[Model], meter: &Meter, model: &Model) -> Option<Warning> {
+fn unusable_fallback(models: &[Model], meter: &Meter, model: &Model) -> Option<Finding> {
     let is_unusable = |other: &ModelMatch<'_>| !meter.apis_of(other.model).any(|api| model.supports(api));
     let fallback = ModelMatch::of(model).fallbacks(models).find(is_unusable)?;
     let help = if meter.serves(&fallback.model.name) {
@@ -46,9 +55,16 @@ fn unusable_fallback(models: &[Model], meter: &Meter, model: &Model) -> Option<W
     Some((format!("On this route, `{}` never falls back to `{}`.", model.name, fallback.name()), help))
 }
 
-fn ambiguous_deployment(models: &[Model], route: &Route) -> Option<Warning> {
+fn ambiguous_deployment(models: &[Model], route: &Route) -> Option<Finding> {
     let name = route.unlisted_deployment(models)?;
-    if route.served_models(models).count() <= 1 {
+    let first = route.served_models(models).next()?;
+    let has_same_prices = |model: &Model| {
+        model.per_million == first.per_million
+            && model.price_overrides == first.price_overrides
+            && model.region_factors == first.region_factors
+            && model.per_tool_call == first.per_tool_call
+    };
+    if route.served_models(models).all(has_same_prices) {
         return None;
     }
 
@@ -57,7 +73,7 @@ fn ambiguous_deployment(models: &[Model], route: &Route) -> Option<Warning> {
     Some((sentence, "list only the deployment's model in `meter.models`"))
 }
 
-fn undeclared_api(meter: &Meter, model: &Model) -> Option<Warning> {
+fn undeclared_api(meter: &Meter, model: &Model) -> Option<Finding> {
     if !model.api.is_empty() || model.upstream.is_none() {
         return None;
     }
@@ -77,26 +93,42 @@ fn unexpected_upstream(
     configuration: &GatewayConfiguration,
     route: &Route,
     model: &Model,
-) -> Option<Warning> {
-    let upstream = model.upstream.as_ref()?;
-    if route.meter.iter().any(|meter| !meter.models.is_empty()) {
-        return None;
-    }
-
+) -> Option<Finding> {
+    let upstream = implied_upstream(route, model)?;
     let reason = if matches!(route.action, Action::Partition(_) | Action::Split(_)) {
         format!("whatever its `{}` selects", route.action.key())
     } else if route.upstreams().any(|own| own == upstream) {
         return None;
-    } else if is_open(route) && has_credential(configuration, upstream) {
-        "with that upstream's credential and without authentication".to_owned()
     } else {
         let team = team_without_grant(&configuration.teams, route, upstream)?;
         format!("which team `{}` is not granted", team.name)
     };
+    Some(unlisted_model(model, upstream, &reason))
+}
 
+fn unauthenticated_upstream(
+    configuration: &GatewayConfiguration,
+    route: &Route,
+    model: &Model,
+) -> Option<Finding> {
+    let upstream = implied_upstream(route, model)?;
+    let is_exposed = configuration.is_open(route)
+        && configuration.has_credential(upstream)
+        && route.upstreams().all(|own| own != upstream);
+    is_exposed.then(|| {
+        unlisted_model(model, upstream, "with that upstream's credential and without authentication")
+    })
+}
+
+/// The model's own upstream, if the route serves the model only because it has no `meter.models`.
+fn implied_upstream<'m>(route: &Route, model: &'m Model) -> Option<&'m UpstreamName> {
+    model.upstream.as_ref().filter(|_| route.meter.iter().all(|meter| meter.models.is_empty()))
+}
+
+fn unlisted_model(model: &Model, upstream: &UpstreamName, reason: &str) -> Finding {
     let sentence =
         format!("This route sends requests for `{}` to upstream `{upstream}`, {reason}.", model.name);
-    Some((sentence, "list the models that the route should serve in `meter.models`"))
+    (sentence, "list the models that the route should serve in `meter.models`")
 }
 
 /// An open route may rely on its provider to check each client's own key, but a provider that is down checks
@@ -106,19 +138,20 @@ fn unauthenticated_fallback(
     route: &Route,
     meter: &Meter,
     model: &Model,
-) -> Option<Warning> {
-    // Without `meter.models`, `unexpected_upstream` reports the fallback's upstream.
-    if !is_open(route) || meter.models.is_empty() {
+) -> Option<Finding> {
+    // Without `meter.models`, `unauthenticated_upstream` reports the fallback's upstream. An optional route
+    // means to serve visitors, and needs a budget for them.
+    if !configuration.is_open(route) || route.access.is_optional() || meter.models.is_empty() {
         return None;
     }
     let own_upstream = model.upstream.as_ref().or(route.upstreams().next())?;
-    if has_credential(configuration, own_upstream) {
+    if configuration.has_credential(own_upstream) {
         return None;
     }
 
     let is_paid_by_operator = |other: &ModelMatch<'_>| {
         meter.apis_of(other.model).any(|api| model.supports(api))
-            && other.model.upstream.as_ref().is_some_and(|upstream| has_credential(configuration, upstream))
+            && other.model.upstream.as_ref().is_some_and(|upstream| configuration.has_credential(upstream))
     };
     let fallback = ModelMatch::of(model).fallbacks(&configuration.models).find(is_paid_by_operator)?;
     let sentence = format!(
@@ -133,14 +166,6 @@ fn unauthenticated_fallback(
     ))
 }
 
-fn is_open(route: &Route) -> bool {
-    route.access.required().is_none() && route.forward_auth.is_none()
-}
-
-fn has_credential(configuration: &GatewayConfiguration, upstream: &UpstreamName) -> bool {
-    configuration.upstreams.iter().any(|it| it.name == *upstream && it.credential.is_some())
-}
-
 fn team_without_grant<'t>(teams: &'t [Team], route: &Route, upstream: &UpstreamName) -> Option<&'t Team> {
     let owner = |name: &str| {
         teams
@@ -153,13 +178,14 @@ fn team_without_grant<'t>(teams: &'t [Team], route: &Route, upstream: &UpstreamN
 }
 
 /// A pattern through which clients can call another entry's model at a lower price.
-fn cheaper_alias(models: &[Model], route: &Route, pattern: &Model) -> Option<Warning> {
+fn cheaper_alias(configuration: &GatewayConfiguration, route: &Route, pattern: &Model) -> Option<Finding> {
     if !pattern.name.is_pattern() {
         return None;
     }
     let prices = pattern.per_million.as_ref()?;
+    let upstream = pattern.upstream.as_ref().or(route.upstreams().next())?;
 
-    let upstream = |model: &Model| model.upstream.as_ref().or(route.upstreams().next()).cloned();
+    let models = &configuration.models;
     models.iter().find_map(|other| {
         let other_prices = other.per_million.as_ref()?;
         let costs_more = other_prices.input > prices.input || other_prices.output > prices.output;
@@ -170,8 +196,8 @@ fn cheaper_alias(models: &[Model], route: &Route, pattern: &Model) -> Option<War
         let provider_model = ModelMatch::of(other).provider_model();
         let capture = pattern.provider_model.as_ref().unwrap_or(&pattern.name).capture(&provider_model)?;
         let alias = pattern.name.as_str().replace('*', capture);
-        let is_alias = upstream(other) == upstream(pattern)
-            && ModelMatch::find(models, &alias)?.model.name == pattern.name;
+        let is_alias = ModelMatch::find(models, &alias)?.model.name == pattern.name
+            && may_run_at(configuration, other, upstream);
 
         let sentence = format!(
             "Clients can call `{}` as `{alias}`, at the lower prices of `{}`.",
@@ -179,4 +205,15 @@ fn cheaper_alias(models: &[Model], route: &Route, pattern: &Model) -> Option<War
         );
         is_alias.then_some((sentence, "add a model with that name, or raise the pattern's prices"))
     })
+}
+
+/// A model without an upstream runs at those of the routes that serve it. If none does, it may run anywhere.
+fn may_run_at(configuration: &GatewayConfiguration, model: &Model, upstream: &UpstreamName) -> bool {
+    if let Some(own) = &model.upstream {
+        return own == upstream;
+    }
+
+    let serves = |route: &&Route| route.meter.iter().any(|meter| meter.apis_of(model).next().is_some());
+    let mut routes = configuration.routes.iter().filter(serves).peekable();
+    routes.peek().is_none() || routes.any(|route| route.upstreams().any(|own| own == upstream))
 }

@@ -8,7 +8,7 @@ mod spellings;
 mod visitors;
 
 use config::access::CredentialLocation;
-use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position};
+use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position, Severity};
 use config::expressions::{ExpressionKey, ExpressionSource, Rules};
 use config::gateway::GatewayConfiguration;
 use config::reader::nearest;
@@ -117,10 +117,15 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             }
         }
         warnings.extend(visitors::check(document, route, programs, &format!("routes[{index}]")));
-        if warnings.len() > DIAGNOSTICS_MAX {
-            return warnings;
-        }
     }
+
+    // Each severity has its own bound, so that warnings cannot hide an unsafe setting.
+    let mut counts = [0; 2];
+    warnings.retain(|finding| {
+        let count = &mut counts[usize::from(finding.severity == Severity::Unsafe)];
+        *count += 1;
+        *count <= DIAGNOSTICS_MAX + 1
+    });
     warnings
 }
 

@@ -1,4 +1,5 @@
-//! Warns of what a client without a valid credential can spend on a route.
+//! Reports what a client without a valid credential can spend on a route. It is unsafe if that is unlimited
+//! money, or a customer's limit.
 
 use config::cost::Cost;
 use config::diagnostic::Diagnostic;
@@ -11,6 +12,7 @@ use expression::{CallerKind, Expression, Reads};
 
 use super::super::{Programs, reads_address};
 use crate::charging::phases::counts_by_address;
+use crate::policy::auth_lint::finding;
 use crate::policy::trusted_headers::identity_headers;
 
 /// `path` is that of the route.
@@ -22,6 +24,7 @@ pub(super) fn check(
 ) -> Vec<Diagnostic> {
     let visitors = Visitors { document, route, programs };
     let mut warnings = Vec::from_iter(visitors.unlimited_guesses(path));
+    warnings.extend(visitors.unlimited_provider_key(path));
 
     let path = match &route.contract {
         _ if route.access.is_optional() => format!("{path}.access.optional"),
@@ -88,6 +91,23 @@ impl Visitors<'_> {
             || self.key_reads(quota, |reads| self.reads_caller(reads))
     }
 
+    /// Whether a visitor decides under which key it is counted.
+    fn is_key_chosen(&self, quota: &Quota) -> bool {
+        quota.key.iter().any(KeyPart::is_client_controlled)
+            && !self.is_by_address(quota)
+            && !self.is_by_caller(quota)
+    }
+
+    /// Whether a calendar quota bounds the cost that the meter measures for visitors.
+    fn has_budget(&self) -> bool {
+        self.quotas().any(|(charge, quota)| {
+            charge.cost == Cost::Metered
+                && quota.period.is_some()
+                && quota.limit.amount().is_some_and(|limit| limit.finite().is_some())
+                && !self.is_key_chosen(quota)
+        })
+    }
+
     /// Whether a limit's key, condition or cost is unknown before authentication.
     fn waits_for_caller(&self, charge: &Charge, quota: &Quota) -> bool {
         let cost = match &charge.cost {
@@ -147,12 +167,34 @@ impl Visitors<'_> {
         ))
     }
 
+    fn unlimited_provider_key(&self, path: &str) -> Option<Diagnostic> {
+        let Self { document, route, .. } = self;
+        // `missing_limit` reports a route with optional credentials.
+        if route.meter.is_none()
+            || route.access.is_optional()
+            || !document.is_open(route)
+            || self.has_budget()
+        {
+            return None;
+        }
+
+        let upstream =
+            route.upstreams_with_models(&document.models).find(|it| document.has_credential(it))?;
+        Some(finding(
+            route,
+            format!("{path}.access"),
+            format!(
+                "Every client can spend the credential of upstream `{upstream}`, and no budget limits that."
+            ),
+            "require a credential in `access`, or charge a quota in tokens or money with `key: all` and a `period`",
+        ))
+    }
+
     fn missing_limit(&self, path: &str) -> Option<Diagnostic> {
-        let is_budget =
-            |(charge, quota): (&Charge, &Quota)| charge.cost == Cost::Metered && quota.period.is_some();
-        if self.route.meter.is_some() && !self.quotas().any(is_budget) {
-            return Some(Diagnostic::warning_at(
-                path,
+        if self.route.meter.is_some() && !self.has_budget() {
+            return Some(finding(
+                self.route,
+                path.to_owned(),
                 "No budget limits what the anonymous callers of this metered route can spend.",
                 "add a quota in tokens or money with `key: all` and a `period`, and charge it with \
                  `when: \"!caller.authenticated\"`",
@@ -195,13 +237,11 @@ impl Visitors<'_> {
 
     fn shared_bucket(&self, path: &str) -> Option<Diagnostic> {
         let (_, quota) = self.quotas().find(|(charge, quota)| {
-            self.may_apply(charge, CallerKind::Customer)
-                && quota.key.iter().any(KeyPart::is_client_controlled)
-                && !self.is_by_address(quota)
-                && !self.is_by_caller(quota)
+            self.may_apply(charge, CallerKind::Customer) && self.is_key_chosen(quota)
         })?;
-        Some(Diagnostic::warning_at(
-            path,
+        Some(finding(
+            self.route,
+            path.to_owned(),
             format!(
                 "An anonymous caller can choose a customer's key in quota {}, and use up its limit.",
                 quota.name

@@ -292,11 +292,6 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
             ],
             "wrong credentials",
         ),
-        (&[OPTIONAL, "quotas: [by-header]"], "choose a customer's key"),
-        (
-            &[OPTIONAL, "quotas: [{quota: by-header, when: has(request.query.a) || caller.authenticated}]"],
-            "choose a customer's key",
-        ),
         (&[OPTIONAL, "quotas: [{quota: by-header, when: '!caller.authenticated'}]"], ""),
         (
             &[OPTIONAL, "quotas: [{quota: rate, when: has(caller.client) || caller.authenticated}]"],
@@ -305,7 +300,6 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
         (&["require: {a: caller.tenant == 'a' || caller.authenticated}"], "without a credential"),
         (&[OPTIONAL, "quotas: [rate, {quota: by-header, when: caller.authenticated}]"], ""),
         (&[OPTIONAL, "quotas: [{quota: rate, when: caller.authenticated}]"], "No enforced quota"),
-        (&[OPTIONAL, METER, "quotas: [rate, {quota: money, when: caller.authenticated}]"], "No budget"),
         (&[OPTIONAL, METER, "quotas: [money]"], ""),
     ];
     let warnings = |text: &str| -> String {
@@ -326,4 +320,61 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
     let restricted =
         with_models(&[OPTIONAL, METER, "quotas: [money]"]).replace("pro: {}", "pro: {models: small}");
     assert!(warnings(&restricted).contains("the model large"));
+}
+
+#[test]
+fn it_is_unsafe_if_visitors_can_spend_without_a_budget_or_as_a_customer() {
+    const OPTIONAL: &str = "access: {api_keys: true, optional: true}";
+    const METER: &str = "meter: {api: openai-chat}";
+    const MONEY: &str = "quotas: [money]";
+    const SAME: (&str, &str) = ("", "");
+    const PROVIDER_KEY: (&str, &str) = ("'http://u'", "'http://u', credential: {env: KEY}");
+    // The route's keys, an edit of the other sections, and the finding.
+    type Case = (&'static [&'static str], (&'static str, &'static str), &'static str);
+    let cases: &[Case] = &[
+        (&[OPTIONAL, "quotas: [by-header]"], SAME, "choose a customer's key"),
+        (
+            &[OPTIONAL, "quotas: [{quota: by-header, when: has(request.query.a) || caller.authenticated}]"],
+            SAME,
+            "choose a customer's key",
+        ),
+        (&[OPTIONAL, "quotas: [rate, {quota: by-header, when: caller.authenticated}]"], SAME, ""),
+        (&[OPTIONAL, METER, "quotas: [rate, {quota: money, when: caller.authenticated}]"], SAME, "No budget"),
+        (&[OPTIONAL, METER, MONEY], ("limit: 100, period", "limit: unlimited, period"), "No budget"),
+        (&[OPTIONAL, METER, MONEY], ("money: {key: all", "money: {key: {header: x-v}"), "No budget"),
+        (&[OPTIONAL, METER, MONEY], PROVIDER_KEY, ""),
+        (&[METER, "quotas: [rate]"], PROVIDER_KEY, "spend the credential of upstream `u`"),
+        (&[METER, MONEY], PROVIDER_KEY, ""),
+        (&[METER, API_KEYS], PROVIDER_KEY, ""),
+        (&[METER, "ip_restriction: {allow: [10.0.0.0/8]}"], PROVIDER_KEY, ""),
+        (&[METER], SAME, ""),
+        (&[], PROVIDER_KEY, ""),
+    ];
+
+    let models =
+        "models: {m: {max_input_tokens: 9, max_output_tokens: 9, per_million: {input: 1, output: 1}}}";
+    for (keys, (from, to), expected) in cases {
+        let document = parse(&(source(keys).replace(from, to) + models));
+        let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+
+        let found: String =
+            findings.iter().filter(|it| it.severity == Severity::Unsafe).map(Diagnostic::summary).collect();
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found} for {keys:?}");
+    }
+}
+
+#[test]
+fn many_warnings_do_not_hide_an_unsafe_setting() {
+    let mut text = format!("{SECTIONS}routes:\n");
+    for index in 0..=config::diagnostic::DIAGNOSTICS_MAX {
+        text += &format!(
+            "- {{name: r{index}, match: {{path: /r{index}}}, upstream: u, access: public, values: {{v: request.path}}}}\n"
+        );
+    }
+    text += "- {name: last, match: {path: /last}, upstream: u, access: {api_keys: true, optional: true}, \
+             quotas: [by-header]}";
+    let document = parse(&text);
+
+    let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+    assert!(findings.iter().any(|finding| finding.severity == Severity::Unsafe));
 }
