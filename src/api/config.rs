@@ -151,7 +151,7 @@ pub struct ChangeOptions {
     /// Apply the change even if it breaks the clients of an OpenAPI contract.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_breaking: bool,
-    /// Apply the change even if it deletes the usage of past periods, or removes unspent credit.
+    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
     /// Reject the change unless every member confirms that it has the secrets that the change adds.

@@ -124,7 +124,7 @@ pub struct ChangeArgs {
     /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
     #[arg(long)]
     pub allow_breaking: bool,
-    /// Apply the change even if it deletes the usage of past periods, or removes unspent credit.
+    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
     #[arg(long)]
     pub allow_data_loss: bool,
     /// Fail unless every member confirms that it has the secrets that the change adds.
@@ -346,7 +346,7 @@ pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode,
             overridden_lines(&plan.tenants_with_records),
             operation_lines(&plan.operations),
             if plan.loses_data {
-                "This change removes credit or past usage, so it needs --allow-data-loss.\n"
+                "This change removes credit or usage, so it needs --allow-data-loss.\n"
             } else {
                 ""
             },

@@ -1,5 +1,6 @@
 //! The replicated state of a cluster with one node, for tests of the code that reads accounts.
 
+use config::gateway::GatewayConfiguration;
 use config::ids::{NodeName, TenantId};
 use state::accounts::{
     AccountCommand, AccountId, Accounts, AccountsChange, CalendarChange, HolderId, Label, Minute,
@@ -66,12 +67,16 @@ impl TestCluster {
 
     pub fn configure(&mut self, text: &str) {
         let parsed = config::gateway::parse(&format!("routes: []\n{text}")).expect("a valid configuration");
-        let json = serde_json::to_string(&parsed.value).expect("plain data").into();
+        self.activate(parsed.value);
+    }
+
+    pub fn activate(&mut self, configuration: GatewayConfiguration) {
+        let json = serde_json::to_string(&configuration).expect("plain data").into();
         self.stamp(
             Some(ConfigChange { json, expected: None, request_id: self.index.into(), note: None }),
             None,
         );
-        self.view.configuration = Some(parsed.value.into());
+        self.view.configuration = Some(configuration.into());
     }
 
     /// Creates records without settings.

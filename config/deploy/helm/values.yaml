@@ -27,7 +27,7 @@ gateway:
   existingConfigMap: ""
   # Apply changes that break the clients of an OpenAPI contract. A rollback always may. Changing this value restarts the voters.
   allowBreaking: false
-  # Apply changes that delete the usage of past periods, or remove unspent credit. Changing this value restarts the voters.
+  # Apply changes that restart a used calendar quota, delete past usage, or remove unspent credit. Changing this value restarts the voters.
   allowDataLoss: false
   # How long a release waits until the cluster has accepted the configuration. Kubernetes can take 90 s to update a mounted ConfigMap.
   timeout: 4m

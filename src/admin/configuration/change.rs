@@ -78,7 +78,7 @@ enum Conflict {
     )]
     CanaryChangesLimits,
     #[error(
-        "The change would remove credit or past usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in \
+        "The change would remove credit or usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in \
          the admin API: allow_data_loss=true).",
         .0.join("\n")
     )]
@@ -366,7 +366,10 @@ impl Checked {
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
 
         let active = view.configuration.clone().unwrap_or_default();
-        let losses = Losses::of(&active, &document, &view.tenants, &view.keyring, accounts);
+        let mut losses = Losses::of(&active, &document, &view.tenants, &view.keyring, accounts);
+        if change.is_rollback(&view) {
+            losses.accept_restarts();
+        }
         warnings.extend(losses.warnings());
         warnings.extend(plan::warnings(&active, &document));
         let forecast = monitor.memory_forecast(&view, accounts, &document);

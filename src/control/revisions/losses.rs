@@ -6,6 +6,7 @@
 
 mod accounts;
 mod api_keys;
+mod key_names;
 mod limits;
 mod retention;
 mod settings;
@@ -33,6 +34,9 @@ const DESCRIBED_MAX: usize = 20;
 pub struct Losses {
     /// Deleted periods and removed or consumed credit. They need `allow_data_loss`.
     destructive: Vec<String>,
+    /// Usage that starts again at 0 under a new name or key, which gives its customers a second allowance. It
+    /// needs `allow_data_loss` too, except in a rollback.
+    restarts: Vec<String>,
     others: Vec<String>,
 }
 
@@ -64,12 +68,17 @@ impl Losses {
     }
 
     pub fn is_destructive(&self) -> bool {
-        !self.destructive.is_empty()
+        !self.destructive.is_empty() || !self.restarts.is_empty()
+    }
+
+    /// For a rollback, which returns to the accounts of its revision, and must not be delayed.
+    pub fn accept_restarts(&mut self) {
+        self.others.splice(..0, std::mem::take(&mut self.restarts));
     }
 
     /// The destructive losses come first.
     pub fn warnings(&self) -> Vec<String> {
-        let mut all = self.destructive.iter().chain(&self.others);
+        let mut all = self.destructive.iter().chain(&self.restarts).chain(&self.others);
         let mut warnings: Vec<String> = all.by_ref().take(DESCRIBED_MAX).cloned().collect();
         match all.count() {
             0 => {}

@@ -59,3 +59,23 @@ fn removing_credit_needs_a_flag_and_can_be_undone() {
     assert_fails(&cluster.run(&["rollback", "2"]), lost);
     assert_eq!(cluster.decided(0, "/credit", &token).status, 200);
 }
+
+#[test]
+fn a_used_quota_restarts_only_with_a_flag_or_in_a_rollback() {
+    let gateway = |name| gateway(name, None).replace("limit: 0, period: never", "limit: 1, period: never");
+    let cluster = Cluster::start(1, &gateway("a"));
+    let token = cluster.token("acme", &[]);
+    let use_up = |name: &str| {
+        assert_eq!(cluster.decided(0, "/credit", &token).status, 200);
+        let path = format!("/v1/usage?quota=credit-{name}");
+        cluster.wait(0, &path, "the usage", |response| response.json()["usage"][0]["used"] == "1");
+    };
+
+    use_up("a");
+    assert_fails(&cluster.apply(&gateway("b")), "no longer counts: 1 requests of 1 tenant (acme)");
+    ok(&cluster.run(&["apply", "gateway.yaml", "--allow-data-loss"]));
+    use_up("b");
+
+    ok(&cluster.run(&["rollback", "1"]));
+    assert_eq!(cluster.decided(0, "/credit", &token).status, 429);
+}

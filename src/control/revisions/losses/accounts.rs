@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::gateway::GatewayConfiguration;
 use config::period::PeriodKind;
-use config::quota::{KeyPart, Quota};
+use config::quota::Quota;
 use state::accounts::UsageRow;
 use state::ids::LimitId;
-use state::key::{is_per_origin, limit_id};
+use state::key::limit_id;
 
+use super::key_names::KeyNames;
 use super::{Affected, Comparison, Losses};
 use crate::revisions::renames::is_compatible;
 
@@ -74,6 +75,15 @@ impl Balances {
         all
     }
 
+    /// `is_restarted`: whether the same requests go on counting in new accounts.
+    fn report(&self, is_restarted: bool, description: String, losses: &mut Losses) {
+        if is_restarted && self.usage.amount > 0 && self.credit.amount == 0 {
+            losses.restarts.push(description);
+        } else {
+            losses.add(self.credit.amount > 0, description);
+        }
+    }
+
     fn describe(&self, quota: &Quota) -> String {
         self.credit.describe("Unspent credit that is lost", quota)
             + &self.usage.describe("Usage that no longer counts", quota)
@@ -97,16 +107,36 @@ fn check_removed_quotas(change: &Comparison<'_>, losses: &mut Losses) {
     for id in &removed {
         let old = change.old_quotas[id];
         let balances = balances.remove(id).unwrap_or_default();
-        let description = describe_removal(change, old, &balances.describe(old));
-        losses.add(balances.credit.amount > 0, description);
+        let successor = successor(change, old);
+        let description = describe_removal(old, successor, &balances.describe(old));
+        balances.report(successor.is_some(), description, losses);
     }
 }
 
+/// The quota that takes the place of `old`, without its accounts. It has the same name, or is an added
+/// calendar quota that counts alike or on the same routes.
+fn successor<'a>(change: &Comparison<'a>, old: &Quota) -> Option<&'a Quota> {
+    if let Some(namesake) = change.after.quota(old.name.as_str()) {
+        return Some(namesake);
+    }
+
+    let routes_of = |configuration: &GatewayConfiguration, quota: &Quota| {
+        let routes = configuration.all_routes();
+        let charging = routes.filter(|route| route.charges.iter().any(|charge| charge.quota == quota.name));
+        BTreeSet::from_iter(charging.map(|route| route.name.clone()))
+    };
+    let old_routes = routes_of(change.before, old);
+    let added = change.new_quotas.iter().filter(|(id, _)| !change.old_quotas.contains_key(id));
+    let added = Vec::from_iter(added.map(|(_, new)| *new).filter(|new| new.period.is_some()));
+    let on_same_routes = || added.iter().find(|new| !routes_of(change.after, new).is_disjoint(&old_routes));
+    added.iter().find(|new| is_compatible(old, new)).or_else(on_same_routes).copied()
+}
+
 /// What happens to the accounts of `old`, and how to keep them. `lost` describes their balances.
-fn describe_removal(change: &Comparison<'_>, old: &Quota, lost: &str) -> String {
+fn describe_removal(old: &Quota, successor: Option<&Quota>, lost: &str) -> String {
     let name = &old.name;
-    match change.after.quota(name.as_str()) {
-        Some(new) if is_compatible(old, new) => {
+    match successor {
+        Some(new) if new.name == *name && is_compatible(old, new) => {
             format!(
                 "Quota \"{name}\" switches to the accounts of \"{}\".{lost} Its own usage rows are kept, so \
                  a key can have two rows for one period. Both are billed, each against the full limit: \
@@ -114,53 +144,39 @@ fn describe_removal(change: &Comparison<'_>, old: &Quota, lost: &str) -> String 
                 new.original_name()
             )
         }
-        Some(_) => format!(
+        Some(new) if new.name == *name => format!(
             "Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not \
              carry over.{lost}"
         ),
-        None => {
-            let mut added = change.new_quotas.iter().filter(|(id, _)| !change.old_quotas.contains_key(id));
-            let advice = match added.find(|(_, new)| is_compatible(old, new)) {
-                Some((_, new)) => format!(
-                    "If \"{}\" is its new name, add `renamed_from: {name}` to keep everything.",
-                    new.name
-                ),
-                None => "To keep its accounts, leave it in `quotas` and remove it only from the routes."
-                    .to_owned(),
-            };
-            format!("Quota \"{name}\" is removed.{lost} {advice}")
-        }
+        Some(new) if is_compatible(old, new) => format!(
+            "Quota \"{name}\" is removed.{lost} If \"{}\" is its new name, add `renamed_from: {name}` to keep \
+             everything.",
+            new.name
+        ),
+        Some(new) => format!(
+            "Quota \"{name}\" is replaced by \"{}\", which has another key, period or unit, and starts at \
+             0.{lost} To keep its accounts, leave it in `quotas`.",
+            new.name
+        ),
+        None => format!(
+            "Quota \"{name}\" is removed.{lost} To keep its accounts, leave it in `quotas` and remove it only \
+             from the routes."
+        ),
     }
 }
 
-/// The names of routes, issuers and models are part of some keys, so renaming one starts new accounts.
 fn check_removed_key_values(change: &Comparison<'_>, losses: &mut Losses) {
-    let both = [change.before, change.after];
-    let [old, new] = both.map(|config| BTreeSet::from_iter(config.route_names().map(|name| name.as_str())));
-    let removed_routes = &old - &new;
-    let [old, new] =
-        both.map(|config| BTreeSet::from_iter(config.issuers.iter().map(|issuer| issuer.name.as_str())));
-    let removed_issuers = &old - &new;
-    let [old, new] =
-        both.map(|config| BTreeSet::from_iter(config.models.iter().map(|model| model.name.as_str())));
-    let removed_models = &old - &new;
+    let removed = KeyNames::removed(change);
+    let quotas =
+        calendar_quotas(change, |id, quota| change.new_quotas.contains_key(id) && removed.affects(quota));
 
-    let is_affected = |part: &KeyPart| {
-        (*part == KeyPart::Route && !removed_routes.is_empty())
-            || (is_per_origin(part) && !removed_issuers.is_empty())
-            || (*part == KeyPart::Model && !removed_models.is_empty())
-    };
-    let quotas = calendar_quotas(change, |id, quota| {
-        change.new_quotas.contains_key(id) && quota.key.iter().any(is_affected)
-    });
+    let renamed = quotas.iter().map(|id| (*id, KeyNames::renamed(change, change.new_quotas[id])));
+    let mut renamed = BTreeMap::from_iter(renamed);
+    renamed.retain(|id, names| names.affects(change.new_quotas[id]));
+    let has_new_name = |row: &UsageRow| renamed[&row.id.key.limit].is_in_key_of(row);
+    let restarted = Balances::of(change, &renamed.keys().copied().collect(), has_new_name);
 
-    let has_removed_name = |row: &UsageRow| {
-        let issuer = row.label.origin().and_then(|origin| origin.strip_prefix("issuer:"));
-        row.label.route().is_some_and(|route| removed_routes.contains(route))
-            || issuer.is_some_and(|issuer| removed_issuers.contains(issuer))
-            || row.label.model(&row.quota).is_some_and(|model| removed_models.contains(model))
-    };
-    for (id, balances) in Balances::of(change, &quotas, has_removed_name) {
+    for (id, balances) in Balances::of(change, &quotas, |row| removed.is_in_key_of(row)) {
         let quota = change.new_quotas[&id];
         let description = format!(
             "Quota \"{}\" counts by the name of a model, a route or an issuer that is removed or renamed.{} \
@@ -168,7 +184,7 @@ fn check_removed_key_values(change: &Comparison<'_>, losses: &mut Losses) {
             quota.name,
             balances.describe(quota)
         );
-        losses.add(balances.credit.amount > 0, description);
+        balances.report(restarted.get(&id).is_some_and(|it| it.usage.amount > 0), description, losses);
     }
 }
 

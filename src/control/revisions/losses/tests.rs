@@ -1,7 +1,9 @@
 use config::ids::NodeName;
+use config::quota::KeyPart;
 use state::State;
 use state::accounts::{
     AccountCommand, AccountsChange, Adjustment, AdjustmentKind, CalendarChange, Label, LabelParts, Minute,
+    ReportItem,
 };
 use state::command::{Command, ConfigChange, Member, Stamped};
 use state::ids::ClusterTime;
@@ -83,7 +85,7 @@ impl Cluster {
         let active = parse(ACTIVE);
         let quota = active.quota(quota).expect("a known quota");
         let tenant = Some(tenant);
-        let route = quota.key.contains(&config::quota::KeyPart::Route).then_some("orders");
+        let route = quota.key.contains(&KeyPart::Route).then_some("orders");
         let commands = vec![AccountCommand::Adjust(Adjustment {
             id: self.index.to_string().as_str().into(),
             key: key(&SECRET, quota, &KeyValues { tenant, route, ..KeyValues::default() }),
@@ -119,7 +121,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_change_is_destructive_only_if_it_removes_unspent_credit() {
+fn a_change_of_unused_quotas_is_destructive_only_if_it_removes_unspent_credit() {
     // given no credit, then a rename only causes a warning
     let mut cluster = Cluster::new();
     let renamed = ACTIVE.replace("credit", "wallet");
@@ -149,6 +151,67 @@ fn a_change_is_destructive_only_if_it_removes_unspent_credit() {
     // A grant expires with its period.
     cluster.advance(START + 1);
     cluster.assert_losses(&ACTIVE.replace("name: orders", "name: shop"), false, "");
+}
+
+#[test]
+fn a_change_that_restarts_usage_is_destructive_except_in_a_rollback() {
+    let before = "
+issuers: {main: {issuer: 'https://id.example', audiences: [api]}}
+quotas: {q: {key: KEY, limit: 10, period: month}}
+routes: [{name: orders, match: {path: /v1}, respond: {status: 200}, access: {issuers: [main]}, quotas: [q]}]";
+    let new_name = [("{q:", "{calls:"), ("[q]", "[calls]")];
+    let new_route = ("name: orders", "name: shop");
+    let other_key = ("key: tenant", "key: client");
+
+    for (key, edits, is_restarted) in [
+        ("tenant", &new_name[..], true),
+        ("tenant", &[other_key], true),
+        ("tenant", &[new_name[0], new_name[1], other_key], true),
+        ("tenant", &[("month", "year")], true),
+        ("[tenant, route]", &[new_route], true),
+        ("[tenant, route]", &[new_route, ("/v1", "/v1/shop")], true),
+        ("[tenant, route]", &[new_route, ("/v1", "/")], true),
+        ("client", &[("main", "customers")], true),
+        // The usage is kept, or nothing counts its requests anew.
+        ("tenant", &[new_name[0], new_name[1], ("month", "month, renamed_from: q")], false),
+        ("tenant", &[new_route], false),
+        ("tenant", &[new_name[0], new_name[1], ("10, period: month", "10/s")], false),
+        ("[tenant, route]", &[new_route, ("/v1", "/v2")], false),
+        ("[tenant, route]", &[new_route, ("[q]", "[]")], false),
+        ("client", &[("main", "customers"), ("id.example", "other.example")], false),
+    ] {
+        // given a quota that is not used yet, then no change is destructive
+        let before = before.replace("KEY", key);
+        let after = parse(&edits.iter().fold(before.clone(), |text, (from, to)| text.replace(from, to)));
+        let before = parse(&before);
+        let mut cluster = TestCluster::new("quotas: {first: {key: tenant, limit: 1, period: month}}");
+        cluster.activate(before.clone());
+        let losses_in = |cluster: &TestCluster| {
+            Losses::of(&before, &after, &Tenants::default(), &Keyring::default(), cluster.accounts())
+        };
+        assert!(!losses_in(&cluster).is_destructive(), "{edits:?}");
+
+        // when a customer has used it
+        let quota = &before.quotas[0];
+        let part = |part: KeyPart, value| quota.key.contains(&part).then_some(value);
+        let tenant = Some("acme");
+        let route = part(KeyPart::Route, "orders");
+        let client = part(KeyPart::Client, "app");
+        let origin = part(KeyPart::Client, "issuer:main");
+        let key =
+            state::key::key(&SECRET, quota, &KeyValues { tenant, route, client, ..KeyValues::default() });
+        let id = cluster.accounts().current_usage(key).expect("a row").id;
+        let label = Some(Label::new(LabelParts { tenant, route, client, origin, ..LabelParts::default() }));
+        cluster.report(vec![ReportItem { label, used: 7, ..ReportItem::empty(id) }]);
+
+        // then only a restart is, and a rollback keeps its warning
+        let mut losses = losses_in(&cluster);
+        let warnings = losses.warnings();
+        assert_eq!(losses.is_destructive(), is_restarted, "{edits:?}: {warnings:?}");
+        assert!(!is_restarted || warnings[0].contains("no longer counts: 7 requests"), "{warnings:?}");
+        losses.accept_restarts();
+        assert_eq!((losses.is_destructive(), losses.warnings()), (false, warnings));
+    }
 }
 
 #[test]
