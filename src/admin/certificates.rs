@@ -1,5 +1,6 @@
 //! `/v1/certificates`: adds, lists, removes and renews stored certificates.
 
+mod coverage;
 mod inventory;
 mod replacement;
 
@@ -46,10 +47,17 @@ pub async fn put(
 ) -> Result<Json<CertificateChanged>, AdminRejection> {
     let now = time::now(&admin).await?;
     let stored = admin.replica.view().certificates.clone();
+    let active = admin.replica.view().configuration.clone().unwrap_or_default();
+    let inventory = Inventory::of(&admin);
     let check = move || {
         let request =
             serde_json::from_str(&body).map_err(|_| AdminRejection::invalid(InvalidRequest::Body))?;
         let certificate = validate(&name, &request, now).map_err(AdminRejection::invalid)?;
+
+        if !request.force {
+            let coverage = coverage::check(&active, &stored, &inventory.selection(), &certificate);
+            coverage.map_err(AdminRejection::invalid)?;
+        }
 
         let mut warnings = replacement::host_warnings(&stored, &certificate);
         let chain = replacement::check_chain(&stored, &certificate, request.force, now.earliest);

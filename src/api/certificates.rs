@@ -111,7 +111,8 @@ pub struct PutCertificateRequest {
     /// Whether to serve it only where the configuration's `listeners` name it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub listeners_only: bool,
-    /// Whether a chain with a missing or expired intermediate certificate may replace a working one.
+    /// Whether it may replace a working certificate although it has a missing or expired intermediate, or
+    /// leaves a route's host without a certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

@@ -41,7 +41,8 @@ enum CertificateCommand {
         /// Serve it only where the configuration's `listeners` name it.
         #[arg(long, conflicts_with = "default")]
         listeners_only: bool,
-        /// Replace a working chain even if the new one has a missing or expired intermediate certificate.
+        /// Replace a working certificate even if the new one has a missing or expired intermediate, or leaves a
+        /// route's host without a certificate.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -30,11 +30,13 @@ impl Inventory {
         }
     }
 
+    pub fn selection(&self) -> Selection<'_> {
+        Selection { stored: Some((&self.stored, &self.acme)), files: &self.files, now: self.now }
+    }
+
     /// The name or the file of the certificate that clients of `host` get.
     pub fn served(&self, host: &str) -> Option<String> {
-        let selection =
-            Selection { stored: Some((&self.stored, &self.acme)), files: &self.files, now: self.now };
-        Some(match selection.candidates(host).first()? {
+        Some(match self.selection().candidates(host).first()? {
             Candidate::Stored(certificate) => certificate.name.clone(),
             Candidate::File(file) => file.path.display().to_string(),
         })

@@ -107,6 +107,14 @@ impl<'a> Selection<'a> {
         candidates
     }
 
+    /// Whether an unexpired certificate has the server name, apart from the stored one called `name`.
+    pub fn has_other_than(&self, name: &str, server_name: &str) -> bool {
+        self.candidates(server_name).into_iter().any(|candidate| {
+            self.standing(candidate) != Standing::Expired
+                && !matches!(candidate, Candidate::Stored(certificate) if certificate.name == name)
+        })
+    }
+
     fn is_retired(&self, certificate: &StoredCertificate) -> bool {
         self.stored.is_some_and(|(stored, acme)| acme.is_retired(certificate, stored))
     }

@@ -23,6 +23,7 @@ use state::ids::Revision;
 use state::view::View;
 use tokio::sync::watch;
 use world::UnixMs;
+use x509_parser::prelude::X509Certificate;
 
 use super::selection::ActiveAcme;
 use super::{dns_names, unix_ms};
@@ -140,11 +141,9 @@ pub fn parse(name: String, chain: &str, key: Blob) -> Result<StoredCertificate, 
     let chain = chain.ok_or(InvalidCertificate::Chain)?;
     let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(&leaf.0).ok());
     let (_, leaf) = leaf.ok_or(InvalidCertificate::Chain)?;
-    let mut hosts: BTreeSet<String> = dns_names(&leaf).into_iter().map(str::to_ascii_lowercase).collect();
-    hosts.remove(StoredCertificate::ANY_HOST);
     let certificate = StoredCertificate {
         name,
-        hosts: hosts.into_iter().collect(),
+        hosts: hosts_of(&leaf),
         not_before: unix_ms(leaf.validity().not_before),
         not_after: unix_ms(leaf.validity().not_after),
         chain: chain.clone(),
@@ -152,6 +151,18 @@ pub fn parse(name: String, chain: &str, key: Blob) -> Result<StoredCertificate, 
     };
     certified_key(&certificate)?;
     Ok(certificate)
+}
+
+/// The DNS names and wildcards for which clients accept a certificate, even if it is stored without hosts.
+pub fn valid_hosts(certificate: &StoredCertificate) -> Vec<String> {
+    let leaf = certificate.chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(&leaf.0).ok());
+    leaf.map_or_default(|(_, leaf)| hosts_of(&leaf))
+}
+
+fn hosts_of(leaf: &X509Certificate<'_>) -> Vec<String> {
+    let mut hosts: BTreeSet<String> = dns_names(leaf).into_iter().map(str::to_ascii_lowercase).collect();
+    hosts.remove(StoredCertificate::ANY_HOST);
+    hosts.into_iter().collect()
 }
 
 fn certified_key(certificate: &StoredCertificate) -> Result<CertifiedKey, InvalidCertificate> {

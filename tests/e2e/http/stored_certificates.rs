@@ -110,3 +110,50 @@ fn a_chain_without_its_intermediate_replaces_a_working_one_only_by_force() {
     let list = ok(&cluster.run(&["certificate", "list"]));
     assert!(list.ends_with("issuer \"CN=middle\"  not served\n  clients of a.test get renewed"), "{list}");
 }
+
+#[test]
+fn a_renewal_leaves_the_host_of_a_route_without_a_certificate_only_by_force() {
+    // given routes on the node's listener, and on one of the configuration
+    let [https, web] = [port(), port()];
+    let route = "respond: {status: 204}, access: public";
+    let gateway = format!(
+        "listeners: {{web: {{port: {web}, tls: true, hosts: {{'*': {{certificates: [named]}}}}}}}}\n\
+         routes:\n\
+         - {{name: shop, match: {{path: /, hosts: [a.test, www.a.test, '*.b.test']}}, {route}}}\n\
+         - {{name: web, match: {{path: /, hosts: [c.test], listeners: [web]}}, {route}}}\n"
+    );
+    let cluster = Cluster::start_with(1, &gateway, &format!("https: {{listen: \"127.0.0.1:{https}\"}}\n"));
+    let add = |arguments: &str, hosts: &str| {
+        let made = rcgen::generate_simple_self_signed(Vec::from_iter(hosts.split(' ').map(str::to_owned)));
+        let made = made.expect("a certificate");
+        let pem = made.signing_key.serialize_pem() + &made.cert.pem();
+        std::fs::write(cluster.folder.path().join("a.pem"), pem).expect("written");
+        let command = format!("certificate add --certificate a.pem --key a.pem {arguments}");
+        cluster.run(&Vec::from_iter(command.split(' ')))
+    };
+    ok(&add("site", "a.test www.a.test x.b.test unused.test"));
+    ok(&add("named --listeners-only", "c.test d.test"));
+    let list = || ok(&cluster.run(&["certificate", "list"]));
+    let stored = list();
+
+    // when a renewal drops a host that a route names, then nothing changes
+    for (arguments, hosts, dropped) in [
+        ("site", "a.test x.b.test", "www.a.test"),
+        ("site", "a.test *.a.test", "x.b.test"),
+        ("site --listeners-only", "a.test www.a.test x.b.test", "a.test, www.a.test, x.b.test"),
+        ("named --listeners-only", "d.test", "c.test"),
+    ] {
+        assert_fails(&add(arguments, hosts), &format!("would not be served for {dropped}, which"));
+    }
+    assert_eq!(list(), stored);
+
+    // but it may drop a host that no route names, or that a wildcard or another certificate has
+    ok(&add("named --listeners-only", "c.test"));
+    ok(&add("site", "a.test *.a.test x.b.test"));
+    ok(&add("wide", "*.b.test"));
+    ok(&add("site", "a.test *.a.test"));
+
+    // and any host by force
+    assert_fails(&add("site", "a.test"), "--force");
+    ok(&add("site --force", "a.test"));
+}
