@@ -52,8 +52,10 @@ pub const COUNTS: usize = Count::Total as usize + 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Field {
-    /// Another count covers it at the same price.
+    /// Another count, or the rule of a request's field, covers it and all of its members.
     Included,
+    /// It has no effect on the cost.
+    Plain,
     Tier,
     Speed,
     Region,
@@ -115,7 +117,7 @@ impl Fields {
         let mut meanings = Vec::new();
         for (place, prefix) in [("response", ""), ("event", "")].into_iter().chain(wrapped) {
             for (pointer, field) in fields::entries::<Field>(api, place) {
-                if field != Field::Included {
+                if !matches!(field, Field::Included | Field::Plain) {
                     pointers.push(format!("{prefix}{pointer}"));
                     meanings.push(field);
                 }
