@@ -47,6 +47,11 @@ enum InvalidRevocation {
     NoTarget,
     #[error("Specify only one of tenant, subject, token and secret.")]
     SeveralTargets,
+    #[error(
+        "Nothing was revoked: no API key has this secret, and the gateway configuration has no issuer of tokens. \
+         The value was not recorded. To stop a key by its name, run `quorumgate key delete NAME`."
+    )]
+    NoIssuers,
     #[error("The token has no ID (`jti`). Revoke its user with `subject` instead.")]
     NoTokenId,
     #[error("The revocation of an API key cannot be undone. Delete the key, and create a new one.")]
@@ -195,6 +200,8 @@ fn target(
             RevocationScope::Tenant(TenantId::parse(tenant).map_err(InvalidRevocation::Tenant)?)
         }
         (None, Some(subject), None) => RevocationScope::Subject(id(subject)?),
+        // The value can only be meant as a secret, so it must not be stored.
+        (None, None, Some(_)) if document.issuers.is_empty() => return Err(InvalidRevocation::NoIssuers),
         (None, None, Some(token)) => RevocationScope::Token(id(&token_id(token)?)?),
         (None, None, None) if issuer.is_some() => RevocationScope::All,
         (None, None, None) => return Err(InvalidRevocation::NoTarget),

@@ -177,6 +177,12 @@ async fn try_handle(
         Fields::new()
     };
     replace_secrets_with_key_name(&mut fields, &keyring);
+    // Without issuers, a token ID can only be a secret, perhaps a mistyped one.
+    if admin.replica.view().configuration.as_ref().is_none_or(|active| active.issuers.is_empty())
+        && let Some(Value::String(token)) = fields.get_mut(&Field::Token)
+    {
+        REDACTED.clone_into(token);
+    }
     let mut what = describe(&head.method, &head.uri, &fields);
     if rejection.is_none() {
         what += &describe_import(admin, operation, &body).await?;

@@ -49,15 +49,6 @@ fn of_revocation(
     if let RevocationScope::Token(id) = &revoked.scope {
         warnings.extend(warn_of_secret(keyring, id.trim()));
     }
-    if matches!(revoked.scope, RevocationScope::Token(_)) && document.issuers.is_empty() {
-        warnings.push(
-            "This revocation has no effect: no API key has that secret, and the gateway configuration has no \
-             issuer of tokens. The value was stored as a token ID, which viewers can read. If it is a \
-             mistyped secret, revoke the correct one with `quorumgate revoke --token-from-stdin`, which \
-             never stores a secret."
-                .to_owned(),
-        );
-    }
 
     if matches!(revoked.scope, RevocationScope::Subject(_))
         && document.issuers.is_empty()

@@ -141,13 +141,16 @@ fn a_command_that_misses_its_target_fails() {
 }
 
 #[test]
-fn a_token_id_without_an_issuer_is_not_called_revoked() {
+fn without_issuers_a_token_that_matches_no_key_is_rejected_and_not_recorded() {
     let cluster = Cluster::start(1, GATEWAY);
 
-    let (confirmation, warning) = run(&cluster, "revoke --token 7");
+    assert_fails(&cluster.run(&["revoke", "--token", "mistyped-secret"]), "no API key has this secret");
 
-    assert!(confirmation.starts_with("Stored the ID"), "{confirmation}");
-    assert!(warning.contains("viewers can read"), "{warning}");
+    let [revocations, audit] = ["/v1/revocations", "/v1/audit"].map(|path| cluster.admin(0, path).body);
+    assert!(audit.contains("POST /v1/revocations"), "{audit}");
+    for record in [revocations, audit, cluster.log(0)] {
+        assert!(!record.contains("mistyped-secret"), "{record}");
+    }
 }
 
 #[test]
