@@ -3,6 +3,7 @@
 
 mod table;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::check::check;
@@ -25,9 +26,11 @@ pub struct TenantFile {
     pub tenants: Vec<Tenant>,
     /// `None` for YAML, whose entries are complete records.
     pub columns: Option<Columns>,
+    /// The settings that a YAML entry sets to `null`, by tenant ID.
+    pub nulls: BTreeMap<String, Columns>,
 }
 
-/// The settings for which a CSV file has a column. An import leaves the others unchanged.
+/// Some of a tenant's settings, such as those for which a CSV file has a column.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
     pub has_plan: bool,
@@ -45,7 +48,18 @@ pub fn parse(text: &str, configuration: &GatewayConfiguration) -> Parsed<Vec<Ten
     read(&tree, configuration, Diagnostics::default())
 }
 
-/// As [`parse`], but also accepts CSV with a header row. The format is detected from the content, which may
+/// As [`parse`], for an import, in which `null` removes a setting.
+///
+/// # Errors
+/// As for [`parse`].
+pub fn parse_import(text: &str, configuration: &GatewayConfiguration) -> Parsed<TenantFile> {
+    let mut tree = yaml::read_all(text).map_err(|diagnostic| vec![diagnostic])?;
+    let nulls = take_nulls(&mut tree);
+    let Checked { value: tenants, warnings } = read(&tree, configuration, Diagnostics::default())?;
+    Ok(Checked { value: TenantFile { tenants, columns: None, nulls }, warnings })
+}
+
+/// As [`parse_import`], but also accepts CSV with a header row. The format is detected from the content, which may
 /// come from a pipe.
 ///
 /// # Errors
@@ -73,8 +87,40 @@ pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Pa
         ));
     }
 
+    let nulls = take_nulls(&mut tree);
     let Checked { value: tenants, warnings } = read(&tree, configuration, diagnostics)?;
-    Ok(Checked { value: TenantFile { tenants, columns }, warnings })
+    Ok(Checked { value: TenantFile { tenants, columns, nulls }, warnings })
+}
+
+/// Finds the settings that are `null`, and removes such limits from the tree. An empty value is no `null`, because
+/// a template leaves one for a missing variable.
+fn take_nulls(tree: &mut Node) -> BTreeMap<String, Columns> {
+    let is_null = |node: &Node| matches!(node.value, Value::Null) && node.literal.is_some();
+    let mut nulls = BTreeMap::new();
+    let Some(Node { value: Value::Map(entries), .. }) = tree.get_mut("tenants") else { return nulls };
+
+    for (id, entry) in entries {
+        let mut named = Columns {
+            has_plan: entry.get("plan").is_some_and(is_null),
+            has_billing_anchor: entry.get("billing_anchor").is_some_and(is_null),
+            quotas: Vec::new(),
+        };
+        if let Some(Node { value: Value::Map(limits), .. }) = entry.get_mut("limits") {
+            limits.retain(|(quota, limit)| {
+                if is_null(limit)
+                    && let Ok(quota) = QuotaName::parse(&quota.text)
+                {
+                    named.quotas.push(quota);
+                    return false;
+                }
+                true
+            });
+        }
+        if named != Columns::default() {
+            nulls.insert(id.text.clone(), named);
+        }
+    }
+    nulls
 }
 
 /// Whether `text` is a file for [`parse_yaml_or_csv`], and not a gateway configuration.

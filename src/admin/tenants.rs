@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::tenants::{
-    ClosePeriod, DryRunQuery, PeriodsClosed, TenantDeleted, TenantPatch, TenantPatches, TenantStatusChanged,
-    TenantSuspension, TenantUpdateQuery, TenantsSet, TenantsUpdateQuery,
+    ClosePeriod, DataLossQuery, DryRunQuery, PeriodsClosed, TenantDeleted, TenantPatch, TenantPatches,
+    TenantStatusChanged, TenantSuspension, TenantUpdateQuery, TenantsSet, TenantsUpdateQuery,
 };
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -40,11 +40,12 @@ use super::usage::latest_accounts;
 /// Creates or replaces records. The body is the `tenants` section of a gateway configuration.
 pub async fn set(
     State(admin): State<Arc<AdminState>>,
-    Query(query): Query<DryRunQuery>,
+    Query(query): Query<DataLossQuery>,
     body: String,
 ) -> Result<Json<TenantsSet>, AdminRejection> {
     let body = config::encoding::decode(body.as_bytes()).map_err(AdminRejection::invalid)?;
-    let import = offload(&admin, move |context| prepare::replace(context, &body)).await?;
+    let import =
+        offload(&admin, move |context| prepare::replace(context, &body, query.allow_data_loss)).await?;
     commit_import(&admin, import, query.dry_run).await
 }
 
@@ -56,7 +57,7 @@ pub async fn update_many(
     let prepare = move |context: &TenantContext| {
         let patches: TenantPatches = serde_json::from_str(&body)?;
         if query.replace {
-            prepare::replace(context, &patches.to_import().0)
+            prepare::replace(context, &serde_json::to_string(&patches)?, query.allow_data_loss)
         } else {
             prepare::merge(context, &patches)
         }

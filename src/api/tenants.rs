@@ -32,11 +32,12 @@ const IMPORT_BYTES_MAX: usize = 4 << 20;
 pub const LIST_TENANTS: Operation<TenantQuery, EmptyBody, TenantList> =
     Operation::get("listTenants", "/v1/tenants", "List tenant records by ID.", Role::Viewer);
 
-pub const SET_TENANTS: Operation<DryRunQuery, TenantsYaml, TenantsSet> =
+pub const SET_TENANTS: Operation<DataLossQuery, TenantsYaml, TenantsSet> =
     Operation::post("setTenants", "/v1/tenants", "Create or replace tenant records.", Role::Billing)
         .with_dry_run()
         .body_limit(IMPORT_BYTES_MAX)
         .body_content(BodyContent::Tenants)
+        .audit_errors(AuditedErrors::All)
         .names(Names::Import)
         .on_lookalike(OnLookalike::Reject);
 
@@ -138,10 +139,24 @@ pub struct DryRunQuery {
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+pub struct DataLossQuery {
+    /// Make the change even if it takes away or revives something that it does not name. Otherwise it gets 409.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
+    /// Report what would change, without changing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 pub struct TenantsUpdateQuery {
-    /// Remove the settings that a tenant's patch does not name.
+    /// Replace each tenant's whole record. Omitting a limit or a billing anchor that the tenant has gets 409.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
+    /// With `replace`, remove the limits and billing anchors that a patch omits.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
     /// Report what would change, without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -372,7 +387,8 @@ impl Payload for TenantsYaml {
     }
 
     fn content(_: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
-        let description = "Tenants by ID, as in the `tenants` section of the gateway configuration.";
+        let description = "Tenants by ID, as in the `tenants` section of the gateway configuration. `null` \
+                           removes a limit or the billing anchor.";
         let object =
             config::schema::object(&["tenants"], [("tenants", config::schema::tenants(), description)]);
         let schema =

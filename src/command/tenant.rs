@@ -12,8 +12,8 @@ use std::process::ExitCode;
 
 use api::Call;
 use api::tenants::{
-    DELETE_TENANT, DryRunQuery, GET_TENANT, RESUME_TENANT, SUSPEND_TENANT, TenantStatusChanged,
-    TenantSuspension, UNSCHEDULE_TENANT,
+    DELETE_TENANT, DataLossQuery, DryRunQuery, GET_TENANT, RESUME_TENANT, SUSPEND_TENANT,
+    TenantStatusChanged, TenantSuspension, UNSCHEDULE_TENANT,
 };
 use clap::Subcommand;
 use loader::input::Input;
@@ -42,13 +42,17 @@ enum TenantCommand {
     /// plan, limit or billing anchor that is given applies from the next period. Safe to repeat.
     ClosePeriod(close_period::ClosePeriodArgs),
     /// Import tenants from CSV with a header row such as `tenant,plan`, or from YAML with a `tenants`
-    /// section. A missing CSV column leaves its setting unchanged. A YAML entry replaces the whole record.
+    /// section. A missing CSV column leaves its setting unchanged. A YAML entry replaces the whole record,
+    /// and needs `null` to remove a limit or the billing anchor.
     Import {
         /// The file, or `-` for standard input.
         file: PathBuf,
         /// Show how many tenants would change and what they would lose, without changing anything.
         #[arg(long)]
         dry_run: bool,
+        /// Remove the limits and billing anchors that a YAML entry omits.
+        #[arg(long)]
+        allow_data_loss: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -106,8 +110,14 @@ impl Tenant {
         match self.command {
             TenantCommand::Set(args) => args.run(format).await,
             TenantCommand::ClosePeriod(args) => args.run(format).await,
-            TenantCommand::Import { file, dry_run, admin } => {
-                import::run(admin, &Input::load_list(&file)?, dry_run, format).await
+            TenantCommand::Import { file, dry_run, allow_data_loss, admin } => {
+                import::run(
+                    admin,
+                    &Input::load_list(&file)?,
+                    DataLossQuery { allow_data_loss, dry_run },
+                    format,
+                )
+                .await
             }
             TenantCommand::List { plan, admin } => list::run(admin, plan.as_deref(), format).await,
             TenantCommand::Show { tenant, admin } => {

@@ -13,7 +13,7 @@ use api::config::{self, ChangeOptions, ConfigApplied, ConfigSource, ConfirmQuery
 use api::keys::CreateKeyRequest;
 use api::operators::Role;
 use api::revocations::{self, RevokeRequest};
-use api::tenants::{self, TenantsYaml};
+use api::tenants::{self, DataLossQuery, TenantsYaml};
 use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
 use tokio::sync::watch;
 
@@ -44,6 +44,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(32);
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// For the records that stand in for the entries of a revision.
+const ALLOW_DATA_LOSS: DataLossQuery = DataLossQuery { allow_data_loss: true, dry_run: false };
 /// Rounds over all nodes before a membership change is abandoned. Another change may be in progress.
 const MEMBERSHIP_ROUNDS: usize = 4;
 /// Further members do not vote.
@@ -400,7 +402,7 @@ impl Operator {
         limits.retain(|tenant, _| !self.changed_tenants.contains(tenant));
         if !limits.is_empty() {
             let body = TenantsYaml(serde_json::json!({ "tenants": limits }).to_string());
-            self.send_until_done(&tenants::SET_TENANTS.with(&Default::default(), &body)).await;
+            self.send_until_done(&tenants::SET_TENANTS.with(&ALLOW_DATA_LOSS, &body)).await;
             self.recorder.count("tenants set", limits.len() as u64);
         }
         limits.into_keys().collect()

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use config::ids::{BadName, QuotaName, TenantId};
 use state::tenants::{PeriodClosure, Suspension, TenantsError};
 
-use crate::rejection::AdminRejection;
+use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TenantError {
@@ -33,6 +33,11 @@ pub(super) enum TenantError {
          needs no record: it exists once a key or token names it."
     )]
     EmptyPatch(TenantId),
+    #[error(
+        "The import would remove settings that it does not name from {tenants} tenant(s), such as {setting} of \
+         \"{tenant}\". Repeat each value to keep it, or write `null` to remove it. {ALLOW_DATA_LOSS}"
+    )]
+    OmittedSettings { tenants: usize, tenant: TenantId, setting: String },
     #[error("Quota \"{0}\" is not in the gateway configuration.")]
     UnknownQuota(QuotaName),
     #[error("{diagnostics}")]
@@ -86,6 +91,7 @@ impl From<TenantError> for AdminRejection {
             TenantError::NotFound(_) | TenantError::NotScheduled(_) => StatusCode::NOT_FOUND,
             TenantError::NoConfiguration
             | TenantError::DependsOnTrial(_)
+            | TenantError::OmittedSettings { .. }
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
             | TenantError::NoCalendar

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
 use config::ids::{QuotaName, TenantId};
 use config::quota::Tenant;
+use config::tenants::{Columns, TenantFile};
 use control::revisions;
 use state::key::limit_id;
 use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate, Tenants, TenantsChange, TenantsError};
@@ -21,17 +22,48 @@ pub(super) struct PreparedImport {
     pub report: TenantsSet,
 }
 
-/// Replaces whole records. They keep their ignored limits, which `yaml` cannot name.
-pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImport, TenantError> {
-    let with_ignored_limits = |mut tenant: Tenant| {
+/// Replaces whole records. They keep the ignored limits that `yaml` does not set to `null`.
+pub(super) fn replace(
+    context: &TenantContext,
+    yaml: &str,
+    allow_data_loss: bool,
+) -> Result<PreparedImport, TenantError> {
+    let TenantFile { tenants, mut nulls, .. } = parse(context, yaml)?;
+    let mut records = Vec::new();
+    let mut losses = Vec::new();
+    for mut tenant in tenants {
         let current = context.settings(&tenant.id);
-        for (quota, limit) in current.all_limits().filter(|(quota, limit)| context.is_ignored(quota, *limit))
-        {
-            tenant.limits.entry(quota.clone()).or_insert(limit);
+        let nulls = nulls.remove(tenant.id.as_str()).unwrap_or_default();
+
+        for (quota, limit) in current.all_limits() {
+            if context.is_ignored(quota, limit) && !nulls.quotas.contains(quota) {
+                tenant.limits.entry(quota.clone()).or_insert(limit);
+            }
         }
-        TenantRecord::from(tenant)
-    };
-    import(context, parse(context, yaml)?.into_iter().map(with_ignored_limits).collect())
+        losses
+            .extend(omitted_setting(&current, &tenant, &nulls).map(|setting| (current.id.clone(), setting)));
+        records.push(TenantRecord::from(tenant));
+    }
+
+    let tenants = losses.len();
+    if !allow_data_loss && let Some((tenant, setting)) = losses.into_iter().next() {
+        return Err(TenantError::OmittedSettings { tenants, tenant, setting });
+    }
+    import(context, records)
+}
+
+/// A billing anchor or a limit of `current` for which `entry` has neither a value nor `null`.
+fn omitted_setting(current: &TenantRecord, entry: &Tenant, nulls: &Columns) -> Option<String> {
+    if let Some(anchor) = current.billing_anchor
+        && entry.billing_anchor.is_none()
+        && !nulls.has_billing_anchor
+    {
+        return Some(format!("the billing anchor {anchor}"));
+    }
+
+    let is_named = |quota: &QuotaName| entry.limits.contains_key(quota) || nulls.quotas.contains(quota);
+    let (quota, limit) = current.all_limits().find(|(quota, _)| !is_named(quota))?;
+    Some(format!("the limit {quota}={limit}"))
 }
 
 /// Changes only the settings that the patches name.
@@ -120,9 +152,9 @@ fn remaining_keys(context: &TenantContext, id: &TenantId, now: UnixMs) -> Option
     ))
 }
 
-fn parse(context: &TenantContext, yaml: &str) -> Result<Vec<Tenant>, TenantError> {
+fn parse(context: &TenantContext, yaml: &str) -> Result<TenantFile, TenantError> {
     let document = context.view.configuration.as_ref().ok_or(TenantError::NoConfiguration)?;
-    let checked = config::tenants::parse(yaml, document).map_err(|errors| TenantError::Invalid {
+    let checked = config::tenants::parse_import(yaml, document).map_err(|errors| TenantError::Invalid {
         diagnostics: config::diagnostic::render_body("tenants", yaml, &errors),
     })?;
     Ok(checked.value)
@@ -133,7 +165,7 @@ pub(super) fn parse_patches(
     patches: &TenantPatches,
 ) -> Result<BTreeMap<TenantId, TenantUpdate>, TenantError> {
     let mut updates = BTreeMap::new();
-    for tenant in parse(context, &patches.to_import().0)? {
+    for tenant in parse(context, &patches.to_import().0)?.tenants {
         let id = tenant.id.clone();
         let patch = match patches.tenants.get(id.as_str()) {
             Some(patch) if *patch != TenantPatch::default() => patch,

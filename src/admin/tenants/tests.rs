@@ -109,7 +109,7 @@ impl Fixture {
     }
 
     fn replace(&mut self, yaml: &str) -> TenantsSet {
-        let import = prepare::replace(&self.context(), yaml).unwrap();
+        let import = prepare::replace(&self.context(), yaml, true).unwrap();
         import.changes.into_iter().for_each(|change| self.commit(change));
         import.report
     }
@@ -145,6 +145,29 @@ fn replacing_records_reports_each_lost_setting_and_counts_the_tenants() {
         ],
     );
     assert_eq!((report.changed, report.impacts[0].tenants), (2, 2));
+}
+
+#[test]
+fn an_import_removes_an_anchor_or_a_limit_only_by_null() {
+    let mut fixture = Fixture::new(SELLING);
+    fixture.set(json!({"limits": {"monthly": 500}, "billing_anchor": "2026-01-20"}));
+    let import =
+        |entry: &str| prepare::replace(&fixture.context(), &format!("tenants: {{acme: {entry}}}"), false);
+
+    for (entry, omitted) in [
+        ("{plan: gold}", "the billing anchor 2026-01-20"),
+        ("{billing_anchor: , limits: {monthly: 7}}", "the billing anchor 2026-01-20"),
+        ("{billing_anchor: null}", "the limit monthly=500"),
+        ("{billing_anchor: 2026-01-21, limits: {rate: null}}", "the limit monthly=500"),
+    ] {
+        assert_matches!(import(entry).err(), Some(TenantError::OmittedSettings { setting, .. }) if setting == omitted);
+    }
+
+    let removal = import("{billing_anchor: null, limits: {monthly: null}}").unwrap();
+    assert_eq!(
+        removal.changes,
+        [TenantsChange::set(vec![state::tenants::TenantRecord::new(acme(), None, Vec::new())])]
+    );
 }
 
 #[test]
@@ -264,7 +287,7 @@ fn a_lower_limit_reports_the_grants_that_it_consumes() {
             document: cluster.view.configuration.clone().unwrap(),
             view: Arc::new(cluster.view),
         };
-        let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
+        let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}", false).unwrap().report;
         let warnings = report.warnings.join("\n");
         assert!(warnings.contains("consumes unspent grants of 1 tenant: acme (q: 4 requests)"), "{warnings}");
         assert_eq!(warnings.contains("period-end"), period == "month", "{warnings}");

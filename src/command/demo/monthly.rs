@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use api::ProblemDetails;
-use api::tenants::{DryRunQuery, SET_TENANTS, TenantsYaml};
+use api::tenants::{DataLossQuery, SET_TENANTS, TenantsYaml};
 use api::usage::{LIST_USAGE, UsageQuery, UsageRow};
 use futures_util::future::try_join_all;
 use gateway_io::say;
@@ -123,7 +123,7 @@ pub async fn run(
     cluster.wait_for(Condition::Ready).await?;
 
     say!("{} has restarted. Upgrading {TENANT} to the plan gold …", cluster.nodes[leader].name);
-    let upgrade = SET_TENANTS.with(&DryRunQuery::default(), &TenantsYaml(tenant("gold", today)));
+    let upgrade = SET_TENANTS.with(&DataLossQuery::default(), &TenantsYaml(tenant("gold", today)));
     retry(|| client::send(cluster.nodes[successor].admin, &upgrade, STEP_TIMEOUT)).await?;
     let served_on_gold = exhaust(cluster).await?;
     let usage = reported_usage(cluster, served_on_free + served_after_kill + served_on_gold).await?;

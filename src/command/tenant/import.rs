@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use api::PageSize;
 use api::config::{GET_CONFIG, RevisionQuery};
 use api::tenants::{
-    LIST_TENANTS, TenantPatch, TenantPatches, TenantQuery, TenantsSet, TenantsUpdateQuery, UPDATE_TENANTS,
+    DataLossQuery, LIST_TENANTS, TenantPatch, TenantPatches, TenantQuery, TenantsSet, TenantsUpdateQuery,
+    UPDATE_TENANTS,
 };
 use config::gateway::GatewayConfiguration;
 use config::quota::Tenant;
@@ -49,7 +50,7 @@ impl CommandFailure for ImportError {}
 pub(super) async fn run(
     admin: AdminArgs,
     input: &Input,
-    dry_run: bool,
+    DataLossQuery { allow_data_loss, dry_run }: DataLossQuery,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     let active =
@@ -60,7 +61,7 @@ pub(super) async fn run(
 
     // A YAML entry replaces the tenant's whole record. A CSV row changes only the settings in its columns.
     let is_yaml = file.columns.is_none();
-    let query = TenantsUpdateQuery { replace: is_yaml, dry_run };
+    let query = TenantsUpdateQuery { replace: is_yaml, allow_data_loss, dry_run };
 
     let total = file.tenants.len();
     let batches = batches(file);
@@ -145,12 +146,15 @@ fn combining_accent_warning(tenants: &[Tenant]) -> Option<String> {
 
 fn batches(file: TenantFile) -> Vec<TenantPatches> {
     let columns = file.columns.unwrap_or_default();
-    let patches = file.tenants.into_iter().map(|tenant| (tenant.id.to_string(), to_patch(tenant, &columns)));
+    let patches = file.tenants.into_iter().map(|tenant| {
+        let named = file.nulls.get(tenant.id.as_str()).unwrap_or(&columns);
+        (tenant.id.to_string(), to_patch(tenant, named))
+    });
     let batches = batches::split(patches, BATCH_TENANTS_MAX, BATCH_BYTES_MAX);
     batches.into_iter().map(|batch| TenantPatches { tenants: batch.into_iter().collect() }).collect()
 }
 
-/// An empty cell removes its setting.
+/// Removes the settings in `columns` that have no value.
 fn to_patch(tenant: Tenant, columns: &Columns) -> TenantPatch {
     TenantPatch::from(&TenantUpdate {
         removes_plan: columns.has_plan && tenant.plan.is_none(),
@@ -211,7 +215,11 @@ mod tests {
         let quotas =
             (0..100).map(|number| QuotaName::parse(&format!("q{number:040}")).expect("a name")).collect();
         let columns = Some(Columns { quotas, ..Columns::default() });
-        let batches = batches(TenantFile { tenants: (0..500).map(tenant).collect(), columns });
+        let batches = batches(TenantFile {
+            tenants: (0..500).map(tenant).collect(),
+            columns,
+            nulls: Default::default(),
+        });
         assert_eq!(batches.iter().map(|batch| batch.tenants.len()).sum::<usize>(), 500);
         assert_eq!(batches.len(), 2);
         assert!(json!(batches[0]).to_string().len() <= BATCH_BYTES_MAX);

@@ -178,12 +178,15 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
     assert_eq!(import("tenant,plan\nacme,gold\n", ""), "Tenants imported: 1");
 
     // Neither does a dry run.
-    let output = import("tenants: {acme: {plan: gold}}", " --dry-run");
+    let output = import("tenants: {acme: {plan: gold}}", " --dry-run --allow-data-loss");
+    assert_fails(&cluster.run(&["tenant", "import", "file"]), "such as the billing anchor 2026-01-15");
     assert_contains(&output, "removes the billing anchor of 1 tenant: acme (was 2026-01-15)");
     assert_contains(&output, "1 of 1 tenants would change");
     assert_contains(&tenant(&cluster, "set acme --clear-plan --dry-run"), "acme (was gold)");
-    for (method, path) in [("POST", "/v1/tenants?dry_run=true"), ("DELETE", "/v1/tenants/acme?dry_run=true")]
-    {
+    for (method, path) in [
+        ("POST", "/v1/tenants?dry_run=true&allow_data_loss=true"),
+        ("DELETE", "/v1/tenants/acme?dry_run=true"),
+    ] {
         let response = request(cluster.nodes[0].admin, method, path, &[], "tenants: {acme: {}}");
         assert_contains(&response.expect("the node runs").body, "acme (was gold)");
     }
@@ -195,6 +198,11 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
     // An empty cell removes its setting.
     assert_contains(&import("tenant,plenty\nacme,\n", ""), "acme (plenty was 7/s)");
     assert_eq!(record(), json!({"plan": "gold", "billing_anchor": "2026-01-15"}));
+
+    // So does `null` in YAML.
+    tenant(&cluster, "set acme --limit plenty=7/s");
+    import("tenants: {acme: {plan: gold, billing_anchor: null, limits: {plenty: null}}}", "");
+    assert_eq!(record(), json!({"plan": "gold"}));
 
     assert_contains(&tenant(&cluster, "remove acme"), "warning: The change removes the plan");
     assert_eq!(import(&tenant(&cluster, "list"), ""), "Tenants imported: 0");
