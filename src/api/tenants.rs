@@ -167,8 +167,9 @@ pub struct TenantsUpdateQuery {
 pub struct TenantUpdateQuery {
     /// Fail with 409 unless the tenant's settings have this `version`.
     pub expected: Option<String>,
-    /// Schedule the change for `period-end`, or for a time such as `2026-02-01T00:00:00Z`. It replaces the
-    /// tenant's scheduled change.
+    /// Schedule the change for `period-end`, or for a time such as `2026-02-01T00:00:00Z`. It is merged
+    /// into a change that is scheduled for the same time. With another time, it must name all settings of that
+    /// change.
     #[schemars(with = "Option<schema::ChangeTime>")]
     pub at: Option<String>,
     /// The quota whose period `period-end` refers to. Default: a monthly or yearly quota, or else the one

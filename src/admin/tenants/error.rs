@@ -70,6 +70,12 @@ pub(super) enum TenantError {
     NoPeriod,
     #[error("Quota \"{0}\" is not keyed by tenant, or has no period that ends.")]
     NoPeriodIn(QuotaName),
+    #[error(
+        "Tenant \"{tenant}\" already has a change scheduled for another time: {change} at {at}. To add to it, use \
+         `--at {at}`. To move it, repeat its settings with the new time. To cancel it, run `quorumgate tenant \
+         unschedule`."
+    )]
+    OtherSchedule { tenant: TenantId, change: String, at: String },
     #[error("A quota's period can only be selected for a change at `period-end`.")]
     UnusedPeriod,
     #[error(
@@ -94,6 +100,7 @@ impl From<TenantError> for AdminRejection {
             | TenantError::OmittedSettings { .. }
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
+            | TenantError::OtherSchedule { .. }
             | TenantError::NoCalendar
             | TenantError::NoBillingPeriod
             | TenantError::NoPeriod => StatusCode::CONFLICT,

@@ -111,7 +111,9 @@ impl<'a> Analysis<'a> {
         let Some(change) = self.context.view.tenants.scheduled(id) else { return };
         let mut described = self.context.describe(change);
         match self.write {
-            WriteKind::Scheduled(_) | WriteKind::Removal => {
+            // The new change includes the pending one.
+            WriteKind::Scheduled(_) => return,
+            WriteKind::Removal => {
                 self.add(Kind::ScheduleCancelled, id, described.to_string());
                 return;
             }

@@ -119,6 +119,7 @@ pub(super) fn update(
     };
 
     let (change, warning) = schedule::resolve(context, update, at, query.period_of.as_ref())?;
+    let records = [change.update.merge(&context.view.tenants, &context.document)];
     let mut report = impact::report(context, &records, WriteKind::Scheduled(change.at));
     report.warnings.extend(warning);
     report.scheduled = Some(context.describe(&change));

@@ -178,19 +178,33 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
     let without_plans = check_plans(&fixture.context().view, &Default::default());
     assert_matches!(without_plans, Err(PlanInUse::Scheduled { tenants: 1, .. }));
     assert_impacts(&fixture.set(json!({"plan": "gold"})), &[(Kind::SchedulePending, pending)]);
-    assert_impacts(
-        &fixture.schedule(json!({"limits": {"monthly": 3}})),
-        &[(Kind::ScheduleCancelled, pending)],
-    );
+    assert_impacts(&fixture.schedule(json!({"limits": {"monthly": 3}})), &[]);
     fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: Some("unpaid".into()) }));
     assert_impacts(
         &prepare::remove(&fixture.context(), &acme(), world::UnixMs(0)).unwrap(),
         &[
             (Kind::PlanRemoved, "acme (was gold)"),
-            (Kind::ScheduleCancelled, "acme (monthly=3 at 2027-02-01T00:00:00Z)"),
+            (Kind::ScheduleCancelled, "acme (plan free, monthly=3 at 2027-02-01T00:00:00Z)"),
             (Kind::StillSuspended, "acme (unpaid)"),
         ],
     );
+}
+
+#[test]
+fn a_second_schedule_cancels_no_setting_that_it_does_not_name() {
+    let mut fixture = Fixture::new(SELLING);
+    let scheduled = |report: TenantsSet| report.scheduled.unwrap().to_string();
+    fixture.schedule(json!({"plan": "free", "limits": {"monthly": 3, "minutely": null}}));
+
+    let merged = fixture.schedule(json!({"limits": {"monthly": null, "minutely": 2}}));
+    assert_eq!(scheduled(merged), "plan free, minutely=2, no own limit for monthly at 2027-02-01T00:00:00Z");
+
+    let later = json!({"at": "2027-03-01T00:00Z"});
+    let partial = fixture.patch(json!({"plan": "gold"}), later.clone());
+    assert_matches!(partial, Err(TenantError::OtherSchedule { .. }));
+
+    let moved = fixture.patch(json!({"plan": null, "limits": {"monthly": 4, "minutely": 2}}), later);
+    assert_eq!(scheduled(moved.unwrap()), "no plan, minutely=2, monthly=4 at 2027-03-01T00:00:00Z");
 }
 
 #[test]
@@ -306,6 +320,7 @@ plans: {annual: {limits: {monthly: unlimited, yearly: 900}}}";
     let report = fixture.schedule(json!({"limits": {"a": 1}}));
     assert!(report.warnings[0].contains("--period-of yearly"), "{report:?}");
     assert_eq!(date(report), "2027-01-20");
+    fixture.commit(TenantsChange::Unschedule(acme()));
     assert_eq!(date(fixture.schedule(json!({"plan": "annual"}))), "2027-01-20");
     fixture.set(json!({"plan": "annual"}));
     assert_eq!(date(fixture.schedule(json!({"plan": null}))), "2027-06-20");

@@ -101,7 +101,7 @@ impl TenantImpactKind {
             ),
             Self::ScheduleCancelled => (
                 "cancels the previously scheduled change of",
-                "A tenant has at most one, which `quorumgate tenant set --at` sets.",
+                "To schedule it again, use `quorumgate tenant set --at`.",
             ),
             Self::SchedulePending => {
                 ("leaves a scheduled change pending for", "To cancel it, use `quorumgate tenant unschedule`.")
