@@ -10,6 +10,7 @@ mod impact;
 mod prepare;
 mod read;
 mod references;
+mod removal;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -88,14 +89,19 @@ pub async fn update(
 pub async fn delete(
     State(admin): State<Arc<AdminState>>,
     Path(tenant): Path<String>,
-    Query(query): Query<DryRunQuery>,
+    Query(query): Query<DataLossQuery>,
 ) -> Result<Json<TenantDeleted>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     let change = TenantsChange::Remove(vec![id.clone()]);
     let now = admin.world.clock.wall();
-    let report = offload(&admin, move |context| Ok(prepare::remove(context, &id, now))).await?;
+    let prepare =
+        move |context: &TenantContext| match removal::prepare(context, &id, now, query.allow_data_loss) {
+            // The deletion is proposed regardless, because this node's view may lag.
+            Err(error @ TenantError::NotFound(_)) => Ok(Err(error)),
+            result => result.map(Ok),
+        };
+    let report = offload(&admin, prepare).await?;
 
-    // The deletion is proposed regardless, because this node's view may lag.
     let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, change).await? };
     Ok(Json(TenantDeleted { tenant, warnings: report?.warnings, unconfirmed, ..Default::default() }))
 }

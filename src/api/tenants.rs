@@ -75,7 +75,7 @@ pub const UPDATE_TENANT: Operation<TenantUpdateQuery, TenantPatch, TenantsSet> =
 .adds_tenants()
 .if_misspelled("If the ID is wrong, run `quorumgate tenant remove` for it.");
 
-pub const DELETE_TENANT: Operation<DryRunQuery, EmptyBody, TenantDeleted> = Operation::delete(
+pub const DELETE_TENANT: Operation<DataLossQuery, EmptyBody, TenantDeleted> = Operation::delete(
     "deleteTenant",
     "/v1/tenants/{id}",
     "Delete a tenant record, which resets the tenant to the limits of the gateway configuration.",

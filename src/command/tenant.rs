@@ -12,8 +12,8 @@ use std::process::ExitCode;
 
 use api::Call;
 use api::tenants::{
-    DELETE_TENANT, DataLossQuery, DryRunQuery, GET_TENANT, RESUME_TENANT, SUSPEND_TENANT,
-    TenantStatusChanged, TenantSuspension, UNSCHEDULE_TENANT,
+    DELETE_TENANT, DataLossQuery, GET_TENANT, RESUME_TENANT, SUSPEND_TENANT, TenantStatusChanged,
+    TenantSuspension, UNSCHEDULE_TENANT,
 };
 use clap::Subcommand;
 use loader::input::Input;
@@ -100,6 +100,9 @@ enum TenantCommand {
     Remove {
         /// The tenant ID.
         tenant: String,
+        /// Remove the record even if that raises a limit of the tenant's API keys.
+        #[arg(long)]
+        allow_data_loss: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -147,7 +150,9 @@ impl Tenant {
                 let status = change_status(admin, &call, "Cancelled the scheduled change of", format).await?;
                 Ok(report_unconfirmed(&status.unconfirmed, IF_STATUS_UNCONFIRMED))
             }
-            TenantCommand::Remove { tenant, admin } => remove(admin, &tenant, format).await,
+            TenantCommand::Remove { tenant, allow_data_loss, admin } => {
+                remove(admin, &tenant, allow_data_loss, format).await
+            }
         }
     }
 }
@@ -170,8 +175,14 @@ async fn change_status(
     Ok(reply.value)
 }
 
-async fn remove(admin: AdminArgs, tenant: &str, format: Format) -> Result<ExitCode, CommandError> {
-    let reply = admin.change(&DELETE_TENANT.with_query(&DryRunQuery::default()).path(tenant)).await?;
+async fn remove(
+    admin: AdminArgs,
+    tenant: &str,
+    allow_data_loss: bool,
+    format: Format,
+) -> Result<ExitCode, CommandError> {
+    let query = DataLossQuery { allow_data_loss, dry_run: false };
+    let reply = admin.change(&DELETE_TENANT.with_query(&query).path(tenant)).await?;
     print_warnings(&reply.value.warnings);
     print_reply(format, &reply, |_| {
         format!("Reset tenant {tenant} to the limits of the gateway configuration.\n")

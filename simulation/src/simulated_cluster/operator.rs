@@ -411,7 +411,7 @@ impl Operator {
     /// Deletes the records, once the active revision has the same limits.
     async fn remove_tenants(&self, ids: Vec<String>) {
         for id in ids {
-            self.send_until_done(&tenants::DELETE_TENANT.with_query(&Default::default()).path(&id)).await;
+            self.send_until_done(&tenants::DELETE_TENANT.with_query(&ALLOW_DATA_LOSS).path(&id)).await;
         }
     }
 

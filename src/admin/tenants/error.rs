@@ -2,7 +2,7 @@
 
 use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
-use config::ids::{BadName, QuotaName, TenantId};
+use config::ids::{BadName, KeyName, QuotaName, TenantId};
 use state::tenants::{PeriodClosure, Suspension, TenantsError};
 
 use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
@@ -38,6 +38,11 @@ pub(super) enum TenantError {
          \"{tenant}\". Repeat each value to keep it, or write `null` to remove it. {ALLOW_DATA_LOSS}"
     )]
     OmittedSettings { tenants: usize, tenant: TenantId, setting: String },
+    #[error(
+        "Without its record, the API keys of tenant \"{tenant}\", such as {key}, would get {gain}. To stop them, \
+         first run `quorumgate tenant suspend` or `quorumgate key delete`. {ALLOW_DATA_LOSS}"
+    )]
+    RaisesLimit { tenant: TenantId, key: KeyName, gain: String },
     #[error("Quota \"{0}\" is not in the gateway configuration.")]
     UnknownQuota(QuotaName),
     #[error("{diagnostics}")]
@@ -98,6 +103,7 @@ impl From<TenantError> for AdminRejection {
             TenantError::NoConfiguration
             | TenantError::DependsOnTrial(_)
             | TenantError::OmittedSettings { .. }
+            | TenantError::RaisesLimit { .. }
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
             | TenantError::OtherSchedule { .. }

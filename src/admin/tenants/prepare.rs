@@ -9,8 +9,7 @@ use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use control::revisions;
 use state::key::limit_id;
-use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate, Tenants, TenantsChange, TenantsError};
-use world::UnixMs;
+use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate, TenantsChange, TenantsError};
 
 use super::context::{TenantContext, can_override};
 use super::error::TenantError;
@@ -124,33 +123,6 @@ pub(super) fn update(
     report.warnings.extend(warning);
     report.scheduled = Some(context.describe(&change));
     Ok((TenantsChange::Schedule(Arc::new(change)), report))
-}
-
-pub(super) fn remove(context: &TenantContext, id: &TenantId, now: UnixMs) -> Result<TenantsSet, TenantError> {
-    if context.view.tenants.get(id).is_none() && context.view.tenants.scheduled(id).is_none() {
-        return Err(TenantError::NotFound(id.clone()));
-    }
-    let configured = Tenants::default().settings(&context.document, id);
-    let mut report = impact::report(context, &[configured], WriteKind::Removal);
-    report.warnings.extend(remaining_keys(context, id, now));
-    Ok(report)
-}
-
-/// A warning if the tenant has API keys that work without its record.
-fn remaining_keys(context: &TenantContext, id: &TenantId, now: UnixMs) -> Option<String> {
-    if context.view.tenants.suspension(id).is_some() {
-        return None;
-    }
-
-    let keys = context.view.keyring.keys_of(id);
-    let mut valid = keys.filter(|key| key.expires.is_none_or(|expires| expires > now));
-    let first = &valid.next()?.name;
-    let count = 1 + valid.count();
-    Some(format!(
-        "Tenant \"{id}\" still has {count} API key(s), such as {first}. They keep working, with the limits \
-         of the gateway configuration. To stop them, use `quorumgate tenant suspend` or \
-         `quorumgate key delete`."
-    ))
 }
 
 fn parse(context: &TenantContext, yaml: &str) -> Result<TenantFile, TenantError> {

@@ -2,7 +2,7 @@ use std::assert_matches;
 
 use api::tenants::{TenantImpactKind as Kind, TenantQuery};
 use config::amount::Amount;
-use config::ids::NodeName;
+use config::ids::{KeyName, NodeName};
 use control::limit_change::on_account;
 use control::testing::TestCluster;
 use serde_json::{Value, from_value, json};
@@ -11,6 +11,7 @@ use state::accounts::{
 };
 use state::command::{Command, ConfigChange, Member, Stamped};
 use state::ids::ClusterTime;
+use state::keyring::{ApiKey, KeyHash, KeyringChange};
 use state::secret::SecretKey;
 use state::view::View;
 
@@ -82,6 +83,7 @@ impl Fixture {
             configuration: Some(document.clone()),
             protocol: self.state.protocol(),
             tenants: self.state.tenants().clone(),
+            keyring: self.state.keyring().clone(),
             secret: self.state.secret(),
             ..View::default()
         };
@@ -181,7 +183,7 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
     assert_impacts(&fixture.schedule(json!({"limits": {"monthly": 3}})), &[]);
     fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: Some("unpaid".into()) }));
     assert_impacts(
-        &prepare::remove(&fixture.context(), &acme(), world::UnixMs(0)).unwrap(),
+        &removal::prepare(&fixture.context(), &acme(), world::UnixMs(0), false).unwrap(),
         &[
             (Kind::PlanRemoved, "acme (was gold)"),
             (Kind::ScheduleCancelled, "acme (plan free, monthly=3 at 2027-02-01T00:00:00Z)"),
@@ -205,6 +207,40 @@ fn a_second_schedule_cancels_no_setting_that_it_does_not_name() {
 
     let moved = fixture.patch(json!({"plan": null, "limits": {"monthly": 4, "minutely": 2}}), later);
     assert_eq!(scheduled(moved.unwrap()), "no plan, minutely=2, monthly=4 at 2027-03-01T00:00:00Z");
+}
+
+#[test]
+fn a_removal_is_rejected_if_it_raises_the_limit_of_a_working_key() {
+    let expiry = world::UnixMs(1_000);
+    for (settings, is_raised) in [
+        (json!({"limits": {"monthly": 3}}), true),
+        (json!({"limits": {"monthly": {"included": 0, "up_to": "unlimited"}}}), true),
+        (json!({"limits": {"rate": "60/min"}}), true),
+        (json!({"plan": "free"}), true),
+        (json!({"plan": "gold"}), false),
+        (json!({"limits": {"rate": "unlimited", "monthly": "unlimited"}}), false),
+    ] {
+        let mut fixture = Fixture::new(SELLING);
+        fixture.set(settings.clone());
+        fixture.apply(&Command::Keyring(KeyringChange::Create(ApiKey {
+            name: KeyName::parse("ci").unwrap(),
+            tenant: Some(acme()),
+            scopes: Vec::new(),
+            created: world::UnixMs(1),
+            expires: Some(expiry),
+            hash: KeyHash([1; 32]),
+            replaced: None,
+            last_used: None,
+        })));
+        let is_rejected = |fixture: &Fixture, now, allow_data_loss| {
+            removal::prepare(&fixture.context(), &acme(), now, allow_data_loss).is_err()
+        };
+
+        assert_eq!(is_rejected(&fixture, world::UnixMs(2), false), is_raised, "{settings}");
+        assert!(!is_rejected(&fixture, world::UnixMs(2), true) && !is_rejected(&fixture, expiry, false));
+        fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: None }));
+        assert!(!is_rejected(&fixture, world::UnixMs(2), false));
+    }
 }
 
 #[test]

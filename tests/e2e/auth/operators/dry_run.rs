@@ -115,7 +115,7 @@ fn no_request_for_a_dry_run_changes_anything() {
     let cluster = Cluster::start(1, GATEWAY);
     cluster.activate(&GATEWAY.replace("limit: 100", "limit: 200"));
     for (method, path, body) in [
-        ("PATCH", "/v1/tenants/acme", r#"{"limits": {"acme": "50"}}"#),
+        ("PATCH", "/v1/tenants/acme", r#"{"limits": {"acme": "500"}}"#),
         ("POST", "/v1/keys", r#"{"name": "acme", "tenant": "acme"}"#),
         ("POST", "/v1/operators", r#"{"name": "acme", "role": "viewer"}"#),
     ] {
