@@ -16,6 +16,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use config::amount::{BadAmount, Unit};
 use config::ids::QuotaName;
+use config::period::PeriodKind;
 use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
 use state::accounts::{self, AccountId, Accounts, AdjustError, Adjustment, AdjustmentKind};
@@ -27,7 +28,7 @@ pub use self::list::list;
 use super::AdminState;
 use super::access::{Principal, provisioner};
 use super::extract::JsonBody;
-use super::rejection::AdminRejection;
+use super::rejection::{ALLOW_DATA_LOSS, AdminRejection};
 use super::usage::latest_accounts;
 
 /// Longer than the interval of reports.
@@ -47,6 +48,11 @@ pub(super) enum QuotaError {
     Id,
     #[error("Cannot grant {amount:?} {unit}: {cause}.")]
     Amount { amount: String, unit: Unit, cause: BadAmount },
+    #[error(
+        "Quota \"{0}\" has `period: never`, so a reset would give back all credit that was ever spent, and could \
+         not be voided. To refund an amount, use `quorumgate quota grant`. {ALLOW_DATA_LOSS}"
+    )]
+    ResetOfCredit(QuotaName),
     #[error("The amount must be greater than 0.")]
     Zero,
     #[error(transparent)]
@@ -63,7 +69,8 @@ impl From<QuotaError> for AdminRejection {
                 StatusCode::NOT_FOUND
             }
             QuotaError::Rejected(AdjustError::NoCalendar) => StatusCode::SERVICE_UNAVAILABLE,
-            QuotaError::Rejected(
+            QuotaError::ResetOfCredit(_)
+            | QuotaError::Rejected(
                 AdjustError::Conflict
                 | AdjustError::TooManyIds
                 | AdjustError::TooManyAccounts
@@ -98,7 +105,13 @@ pub async fn reset(
         admin.world.rng.fill(&mut random);
         format!("reset-{:032x}", u128::from_le_bytes(random))
     });
-    let adjustment = prepare(&admin, quota, &id, &request.key, None)?;
+    let adjustment = prepare(&admin, quota.clone(), &id, &request.key, None)?;
+
+    let is_credit = configured_quota(&admin.replica.view(), &quota)
+        .is_some_and(|it| it.period == Some(PeriodKind::Never));
+    if is_credit && !request.allow_data_loss {
+        return Err(QuotaError::ResetOfCredit(quota).into());
+    }
     commit(&admin, &principal, adjustment).await
 }
 
@@ -272,11 +285,9 @@ async fn commit(
     let mut warnings = Vec::from_iter(warnings::used_id(&accounts, adjusted.account, &id));
     if !adjusted.is_repeat
         && let Some(grant) = accounts.grant(key.limit, &id)
+        && let Some(before) = &before
     {
-        if let Some(before) = &before {
-            warnings.extend(warnings::spent_at_once(&grant, before));
-        }
-        warnings.extend(warnings::revived_credit(&grant));
+        warnings.extend(warnings::spent_at_once(&grant, before));
     }
     warnings.extend(warnings::credit_after_overage(&admin.replica.view(), &accounts, &row));
     warnings.extend(warnings::no_effect(&admin.replica.view(), &row));

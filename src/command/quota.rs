@@ -48,6 +48,9 @@ enum QuotaCommand {
         /// The idempotency key. For 35 days, repeating the command changes nothing.
         #[arg(long)]
         id: Option<String>,
+        /// Also reset a quota with `period: never`, which gives back all credit that was spent.
+        #[arg(long)]
+        allow_data_loss: bool,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
@@ -105,8 +108,8 @@ impl Quota {
                 let request = GrantRequest { id, key: key.into(), amount };
                 admin.change(&GRANT.with_body(&request).path(quota.as_str())).await?
             }
-            QuotaCommand::Reset { quota, id, key, admin } => {
-                let request = ResetRequest { id, key: key.into() };
+            QuotaCommand::Reset { quota, id, allow_data_loss, key, admin } => {
+                let request = ResetRequest { id, key: key.into(), allow_data_loss };
                 admin.change(&RESET.with_body(&request).path(quota.as_str())).await?
             }
             QuotaCommand::Grants(grants) => return grants.run(format).await,

@@ -70,7 +70,7 @@ impl Operator {
             let key = UsageKey { tenant: Some(adjustment.tenant.clone()), ..UsageKey::default() };
             match adjustment.grant {
                 Some(amount) => usage::GRANT.with_body(&GrantRequest { id, key, amount: amount.to_string() }),
-                None => usage::RESET.with_body(&ResetRequest { id: Some(id), key }),
+                None => usage::RESET.with_body(&ResetRequest { id: Some(id), key, allow_data_loss: true }),
             }
         };
         self.send_to_quota(&adjustment.quota, call, POLL_TIMEOUT, first_turn).await.map(drop)

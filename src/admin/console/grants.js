@@ -49,7 +49,9 @@ function reset(usage) {
 
 /** @param {Usage} usage */
 export const adjustButtons = (usage) =>
-  actions(action("grantQuota", "Grant", () => grant(usage), keyLabel(usage)), action("resetQuota", "Reset", () => reset(usage), keyLabel(usage)));
+  actions(
+    action("grantQuota", "Grant", () => grant(usage), keyLabel(usage)),
+    usage.period_end ? action("resetQuota", "Reset", () => reset(usage), keyLabel(usage)) : null);
 
 /** @param {Grant} target */
 const voidGrant = (target) => openDialog(`Void grant ${target.id} of ${target.key.tenant}`, {

@@ -81,20 +81,6 @@ pub fn credit_after_overage(view: &View, accounts: &Accounts, credit: &UsageRow)
     ))
 }
 
-pub fn revived_credit(reset: &GrantRow) -> Option<String> {
-    let is_prepaid = reset.bounds.end().is_none();
-    if !reset.is_reset || reset.amount == 0 || !is_prepaid {
-        return None;
-    }
-
-    let unit = reset.quota.unit;
-    Some(format!(
-        "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To \
-         refund a part, use a grant.",
-        unit.unscale(reset.amount)
-    ))
-}
-
 pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     if grant.left == 0 {
         return None;
@@ -173,18 +159,6 @@ mod tests {
             assert_eq!(warning.is_some(), advice.is_some(), "{limit}");
             assert!(warning.unwrap_or_default().contains(advice.unwrap_or_default()), "{limit}");
         }
-    }
-
-    #[test]
-    fn a_reset_of_prepaid_credit_gets_a_warning() {
-        let mut cluster = TestCluster::new("quotas: {q: {key: tenant, limit: 9, period: never}}");
-        let account = cluster.spend("acme", 8, 0);
-        cluster.send(AccountCommand::Adjust(Adjustment {
-            kind: AdjustmentKind::Reset,
-            ..grant(account, "acme")
-        }));
-        let reset = cluster.accounts().grant(account.key.limit, "order-1").expect("a reset");
-        assert!(revived_credit(&reset).expect("a warning").contains("8 requests"));
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub struct ResetRequest {
     /// A value for each part of the quota's key.
     #[serde(default)]
     pub key: UsageKey,
+    /// Also reset a quota with `period: never`, which gives back all credit that was spent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
 }
 
 /// The result of a grant or a reset.

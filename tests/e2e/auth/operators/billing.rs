@@ -135,7 +135,8 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     cluster.wait(0, "/livez", "notifying", |_| reached().len() >= 4);
 
     // and a reset restores the limit and the grant, but not the bill
-    ok(&run(&billing, "quota reset credit --tenant acme"));
+    assert_fails(&run(&billing, "quota reset credit --tenant acme"), "all credit that was ever spent");
+    ok(&run(&billing, "quota reset credit --tenant acme --allow-data-loss"));
     wait_for_credit(&cluster, 0, "acme", ["5", "6", "5"]);
 
     // and a grant reaches the account of one API key
