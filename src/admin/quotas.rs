@@ -3,6 +3,7 @@
 mod amount;
 mod key;
 mod list;
+mod trial;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -90,6 +91,7 @@ pub async fn grant(
 ) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let quota = QuotaName::parse(&quota)?;
     let adjustment = prepare(&admin, quota, &request.id, &request.key, Some(&request.amount))?;
+    trial::check(&admin, adjustment.key.limit).await?;
     commit(&admin, &principal, adjustment).await
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, GATEWAY, assert_fails, assert_timing, ok, request};
+use crate::support::{Cluster, GATEWAY, assert_fails, assert_timing, ok, request, until_decided};
 
 #[test]
 fn a_tenants_limit_is_changed_without_a_new_configuration() {
@@ -337,6 +337,33 @@ fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
             row["overage"] == overage && (order.is_empty() || row["paid_by_credit"] == "2")
         });
     }
+}
+
+#[test]
+fn a_grant_waits_for_the_trial_that_adds_its_quota() {
+    let with = |quotas: &str| format!("{{routes: [], quotas: {{{quotas}}}}}");
+    let cluster = Cluster::start(1, &with("old: {key: tenant, limit: 1, period: month}"));
+    let trial = with(
+        "renamed: {renamed_from: old, key: tenant, limit: 1, period: month}, \
+         credit: {key: tenant, limit: 0, period: never}",
+    );
+    let post = |path: &str, body: &str| {
+        request(cluster.nodes[0].admin, "POST", path, &[], body).expect("the node runs")
+    };
+    let grant = |quota: &str| {
+        post(
+            &format!("/v1/quotas/{quota}/grants"),
+            r#"{"id": "a", "key": {"tenant": "acme"}, "amount": "5"}"#,
+        )
+    };
+    assert_eq!(post("/v1/config?confirm_within=1h", &trial).status, 200);
+
+    assert_eq!(until_decided(|| grant("renamed")).status, 200);
+    let rejected = grant("credit");
+    assert!(rejected.status == 503 && rejected.body.contains("is on trial"), "{rejected:?}");
+
+    ok(&cluster.run(&["confirm"]));
+    assert_eq!(grant("credit").status, 200);
 }
 
 #[test]
