@@ -35,9 +35,9 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// A provisioner's token is kept on a public web server, so it reads no secret of the configuration.
+    /// Only an operator who can apply a configuration needs to read its secrets.
     pub fn gets_redacted_configuration(&self) -> bool {
-        self.role == Role::Provisioner
+        self.role < Role::Operator
     }
 }
 

@@ -15,15 +15,18 @@ use api::config::{
 };
 use api::monitoring::RevisionSummary;
 use api::operators::Role;
+use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use config::gateway::GatewayConfiguration;
+use config::redaction::REDACTED;
 use control::monitor::drift::ContentIds;
 use control::revisions;
 use router::content_id::content_id;
 use state::ids::Revision;
+use state::keyring::Keyring;
 use state::revisions::{ChangeKind, StoredRevision, last_tracked};
 use state::view::View;
 
@@ -34,6 +37,10 @@ use super::access::{Principal, authorization, misplaced_secrets};
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
+
+/// Begins the YAML of a revision whose secrets were replaced. Applying it would send the placeholders to
+/// upstreams.
+const REDACTED_COMMENT: &str = "# The secrets of this configuration are redacted, so it cannot be applied.";
 
 /// Whether the request body is a [`ConfigSource`], and not YAML.
 pub fn is_parsed(headers: &HeaderMap) -> bool {
@@ -52,11 +59,15 @@ pub async fn get(
     let quorum = admin.quorum();
     let revision = stored(&view, query.revision)?;
     let number = revision.revision.0;
+    let keyring = view.keyring.clone();
 
     let (content_type, body) = if prefers_json(&headers) {
         let to_json = move || {
             let wrap = |json: &str| format!(r#"{{"revision":{number},"document":{json}}}"#);
             Ok(match redacted_for(&principal, &revision)? {
+                Some(document) if principal.gets_redacted_configuration() => {
+                    wrap(&secret_scan::redact(&keyring, &document.to_canonical_json()))
+                }
                 Some(document) => wrap(&document.to_canonical_json()),
                 None => wrap(&revision.json()),
             })
@@ -65,6 +76,9 @@ pub async fn get(
     } else {
         let to_yaml = move || {
             Ok(match redacted_for(&principal, &revision)? {
+                Some(document) if principal.gets_redacted_configuration() => {
+                    redacted_yaml(&keyring, &document)
+                }
                 Some(document) => config::export::to_yaml(&document),
                 None => VerifiedSource::of_revision(&revision)?.into_yaml(),
             })
@@ -83,8 +97,8 @@ pub async fn get(
     Ok(response)
 }
 
-/// The revision without the credentials of Kubernetes namespaces, and for a provisioner without any secret.
-/// `None`: the operator may read all of it.
+/// The revision without the credentials of Kubernetes namespaces, and for a role below `operator` without
+/// the values that can be secrets. `None`: the operator may read all of it.
 fn redacted_for(
     principal: &Principal,
     revision: &StoredRevision,
@@ -100,6 +114,14 @@ fn redacted_for(
         return Ok(Some(document));
     }
     Ok(config::generated::redact(&mut document).then_some(document))
+}
+
+/// The cluster's own secrets can stand in any other value too, such as a path or the body of a response.
+fn redacted_yaml(keyring: &Keyring, document: &GatewayConfiguration) -> String {
+    let yaml = secret_scan::redact(keyring, &config::export::to_yaml(document));
+    // Some placeholders are numbered.
+    let has_placeholder = yaml.contains(REDACTED.trim_end_matches(')'));
+    if has_placeholder { format!("{REDACTED_COMMENT}\n{yaml}") } else { yaml }
 }
 
 fn stored(view: &View, revision: Option<u64>) -> Result<StoredRevision, AdminRejection> {
@@ -219,6 +241,12 @@ pub async fn apply(
     let view = admin.replica.view();
     let read = move || {
         let body = config::encoding::decode(body.as_bytes()).map_err(AdminRejection::invalid)?;
+        if body.contains(REDACTED_COMMENT) {
+            return Err(AdminRejection::invalid(
+                "This configuration has placeholders instead of its secrets, because it was read with a role \
+                 below operator. Nothing was changed. Run `quorumgate show` as an operator, and edit that.",
+            ));
+        }
         let secret_warning = misplaced_secrets::in_configuration(&view.keyring, &body);
         let mut source = VerifiedSource::from_request(body, is_parsed)?;
         if keeps_keys {

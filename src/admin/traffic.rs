@@ -4,11 +4,15 @@
 use std::sync::Arc;
 
 use api::monitoring::{
-    PlanInfo, PlanList, RouteDetails, RouteList, RoutesQuery, TenantMatches, TenantSearchQuery, TenantTraffic,
+    PlanInfo, PlanList, RouteDetails, RouteList, RouteTraffic, RoutesQuery, TenantMatches, TenantSearchQuery,
+    TenantTraffic,
 };
+use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
+use config::redaction::REDACTED;
+use gateway_io::redactor;
 
 use super::AdminState;
 use super::access::Principal;
@@ -18,7 +22,9 @@ pub async fn routes(
     State(state): State<Arc<AdminState>>,
     Query(query): Query<RoutesQuery>,
 ) -> Json<RouteList> {
-    Json(state.monitor.routes(&query).await)
+    let mut list = state.monitor.routes(&query).await;
+    list.routes.iter_mut().for_each(redact_path);
+    Json(list)
 }
 
 pub async fn route(
@@ -27,7 +33,21 @@ pub async fn route(
     principal: Principal,
 ) -> Result<Json<RouteDetails>, AdminRejection> {
     let unknown = || AdminRejection::not_found(format!("Route {name:?} is not in the active configuration."));
-    state.monitor.route(&name, principal.gets_redacted_configuration()).await.map(Json).ok_or_else(unknown)
+    let hides_secrets = principal.gets_redacted_configuration();
+    let mut details = state.monitor.route(&name, hides_secrets).await.ok_or_else(unknown)?;
+
+    if hides_secrets {
+        details.configuration = secret_scan::redact(&state.replica.view().keyring, &details.configuration);
+        redact_path(&mut details.traffic);
+    }
+    Ok(Json(details))
+}
+
+/// The path of a webhook's route may contain an API key.
+fn redact_path(route: &mut RouteTraffic) {
+    if let Some(path) = &mut route.path {
+        *path = redactor::redact(path, REDACTED).into_owned();
+    }
 }
 
 pub async fn plans(State(state): State<Arc<AdminState>>) -> Json<PlanList> {

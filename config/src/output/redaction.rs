@@ -3,24 +3,29 @@
 
 use std::collections::BTreeMap;
 
-use crate::access::{Access, HtpasswdEntry};
+use crate::access::{Access, ForwardAuth, HtpasswdEntry};
+use crate::action::NewPath;
 use crate::configuration::GatewayConfiguration;
 use crate::expressions::{ExpressionSource, NamedExpressions, Rule, Rules};
 use crate::headers::{EditValue, HeaderValues, Headers, Templated};
 use crate::matching::{Condition, Match};
 use crate::route::{Charge, Route};
-use crate::template::HeaderTemplate;
+use crate::template::{HeaderTemplate, TargetTemplate};
 
 /// Stands for a value that the reader may not see.
 pub const REDACTED: &str = "(redacted)";
 
-/// Replaces password hashes, the values of headers that are sent to upstreams and auth services, the values
-/// that routes match, and expressions, which may compare a header with a secret.
+/// Replaces password hashes, the header values and queries that are sent to upstreams and auth services, the
+/// values that routes match, and expressions, which may compare a header with a secret.
 pub fn redact_secrets(configuration: &mut GatewayConfiguration) {
     let mut placeholders = BTreeMap::new();
     for route in &mut configuration.routes {
         redact_credentials(route);
         redact_request_headers(&mut route.headers);
+        redact_rewrite(route);
+        if let Some(service) = &mut route.forward_auth {
+            redact_service(service);
+        }
         redact_conditions(&mut route.matches, &mut placeholders);
         redact_expressions(&mut route.require, &mut route.values, &mut route.charges);
     }
@@ -31,8 +36,37 @@ pub fn redact_secrets(configuration: &mut GatewayConfiguration) {
     }
 
     for service in configuration.issuers.iter_mut().filter_map(|issuer| issuer.service.as_mut()) {
-        redact_values(&mut service.headers);
+        redact_service(service);
     }
+
+    let checks = configuration.upstreams.iter_mut().filter_map(|upstream| upstream.health_check.as_mut());
+    checks.filter_map(|check| check.path.as_mut()).for_each(redact_query);
+}
+
+fn redact_service(service: &mut ForwardAuth) {
+    redact_values(&mut service.headers);
+    redact_query(&mut service.path);
+    service.context.values_mut().for_each(|value| REDACTED.clone_into(value));
+}
+
+/// Some APIs take their key in the query.
+fn redact_query(target: &mut String) {
+    if let Some((path, _)) = target.split_once('?') {
+        *target = format!("{path}?{REDACTED}");
+    }
+}
+
+fn redact_rewrite(route: &mut Route) {
+    let Some(path) = route.rewrite.as_mut().and_then(|rewrite| rewrite.path.as_mut()) else { return };
+    let NewPath::Template(template) = &*path else { return };
+
+    let mut target = template.as_str().to_owned();
+    redact_query(&mut target);
+    // The placeholder can make a template too long.
+    *path = match TargetTemplate::parse(&target) {
+        Ok(template) => NewPath::Template(template),
+        Err(_) => NewPath::Path("/redacted".to_owned()),
+    };
 }
 
 /// Replaces a route's password hashes, and the headers for its auth service. Returns whether it had any.
@@ -96,7 +130,7 @@ mod tests {
     use crate::{export, gateway};
 
     const TEXT: &str = r#"
-upstreams: {a: {endpoints: "http://127.0.0.1:1"}}
+upstreams: {a: {endpoints: "http://127.0.0.1:1", health_check: {path: "/up?token=hunter2"}}}
 route_defaults:
   headers: {request: {add: {x-default: hunter2}}}
   require: {cdn: "request.headers['x-cdn'] == 'hunter2'"}
@@ -110,7 +144,8 @@ routes:
     match: {path: /, headers: {x-origin: hunter2-b}, query: {key: {regex: "hunter2.*"}}}
     upstream: a
     access: public
-    forward_auth: {upstream: a, path: /check, headers: {x-gateway: hunter2}}
+    rewrite: {template: "/geocode?key=hunter2"}
+    forward_auth: {upstream: a, path: "/check?key=hunter2", headers: {x-gateway: hunter2}}
 "#;
 
     #[test]

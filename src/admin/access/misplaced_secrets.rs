@@ -152,8 +152,8 @@ pub fn in_configuration(keyring: &Keyring, text: &str) -> Option<String> {
     };
     let secret = secret_scan::find(keyring, text).into_iter().find(is_known)?;
     Some(format!(
-        "The configuration has {}, which viewers can read in the revision history. Replace that secret, and \
-         keep the new one in a file, as in an upstream's `credential`.",
+        "The configuration has {}, which operators and teams can read in its history. Replace that secret, \
+         and keep the new one in a file, as in an upstream's `credential`.",
         describe(keyring, secret)
     ))
 }

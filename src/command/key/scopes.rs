@@ -18,7 +18,7 @@ const AMBIGUOUS_SEPARATORS: [char; 2] = [';', '|'];
 pub(super) struct RouteScopes<'c> {
     required: BTreeSet<&'c str>,
     in_expressions: BTreeSet<String>,
-    /// False without a configuration, and for a provisioner, who cannot read expressions.
+    /// False without a configuration, and for a role that cannot read expressions.
     is_complete: bool,
 }
 

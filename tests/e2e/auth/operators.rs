@@ -53,6 +53,33 @@ fn wait_for_audit(cluster: &Cluster, text: &str) -> String {
 }
 
 #[test]
+fn only_a_role_that_can_apply_a_configuration_reads_its_secrets() {
+    // given an upstream's secret in a header, and an owner's token in a comment and in a response
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let https = enable_remote_admin(&mut cluster, "", "");
+    let add = |role: &str| ok(&cluster.run(&["operator", "add", role, "--role", role]));
+    let owner = add("owner");
+    cluster.activate(&format!(
+        "# {owner}
+upstreams: {{shop: {{endpoints: '127.0.0.1:1'}}}}
+routes:
+  - {{name: a, match: {{path: /a}}, upstream: shop, access: public, headers: {{request: {{set: {{x-key: hunter2}}}}}}}}
+  - {{name: b, match: {{path: /b}}, respond: {{status: 200, body: {owner}}}, access: public}}"
+    ));
+
+    for (role, is_visible) in [("viewer", false), ("billing", false), ("operator", true)] {
+        // when
+        let shown = ok(&remote(&cluster, https, &add(role), &["show"]));
+
+        // then a redacted configuration cannot replace the real one
+        assert_eq!([owner.as_str(), "hunter2"].map(|it| shown.contains(it)), [is_visible; 2], "{shown}");
+        if !is_visible {
+            assert_fails(&cluster.apply(&shown), "placeholders instead of its secrets");
+        }
+    }
+}
+
+#[test]
 fn another_origin_cannot_make_a_change_through_a_proxy_that_adds_the_token() {
     // given such a proxy: a route to the remote admin listener
     let mut cluster = Cluster::start(1, GATEWAY);
