@@ -116,7 +116,7 @@ pub const UNSCHEDULE_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> 
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TenantQuery {
-    /// Return only the tenants on this plan.
+    /// Return only the tenants on this plan. With `statuses`, also those that are scheduled to move to it.
     #[schemars(with = "Option<schema::Name>")]
     pub plan: Option<PlanName>,
     /// Return only IDs that sort after this one.

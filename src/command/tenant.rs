@@ -59,7 +59,7 @@ enum TenantCommand {
     /// List tenant records, in the format that `import` reads. Comments show suspensions and scheduled
     /// changes.
     List {
-        /// List only the tenants on this plan.
+        /// List only the tenants that are on this plan, or are scheduled to move to it.
         #[arg(long)]
         plan: Option<String>,
         #[command(flatten)]

@@ -102,6 +102,8 @@ fn matching_ids<'c>(
     let on_plan = in_page.filter(|entry| entry.plan.as_ref() == Some(plan)).map(|entry| &entry.id);
     let has_status = |id: &TenantId| tenants.suspension(id).is_some() || tenants.scheduled(id).is_some();
     ids.extend(on_plan.filter(|id| has_status(id) && tenants.get(id).is_none()).take(len_max));
+
+    ids.extend(tenants.scheduled_references().by_plan.ids_from(plan, start()).take(len_max));
     ids
 }
 

@@ -19,7 +19,8 @@ pub enum PlanInUse {
     Records { plan: PlanName, tenants: usize },
     #[error(
         "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. \
-         `quorumgate tenant list` shows them, and `quorumgate tenant unschedule` cancels a change."
+         `quorumgate tenant list --plan {plan}` shows them, and `quorumgate tenant unschedule` cancels a \
+         change."
     )]
     Scheduled { plan: PlanName, tenants: usize },
 }

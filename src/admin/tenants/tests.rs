@@ -417,6 +417,19 @@ fn a_suspended_tenant_without_a_record_takes_a_place_in_a_page_only_on_request()
 }
 
 #[test]
+fn the_list_of_a_plan_includes_tenants_that_are_scheduled_to_move_to_it() {
+    let mut fixture = Fixture::new(SELLING);
+    fixture.schedule(json!({"plan": "gold"}));
+    let listed = |plan: &str| {
+        let query = from_value(json!({"plan": plan, "statuses": true})).unwrap();
+        Vec::from_iter(read::page(&fixture.context(), &query).statuses.into_keys())
+    };
+
+    assert_eq!(listed("gold"), ["acme"]);
+    assert!(listed("free").is_empty());
+}
+
+#[test]
 fn pages_of_a_plan_include_suspended_tenants_of_the_configuration() {
     let sections = format!("{SELLING}tenants: {{b: {{plan: gold}}, d: {{plan: gold}}, f: {{plan: gold}}}}");
     let mut fixture = Fixture::new(&sections);

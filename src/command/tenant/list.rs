@@ -32,6 +32,7 @@ pub(super) async fn run(
     let mut all = fetch(admin, query).await?;
     if let Some(plan) = plan
         && all.tenants.is_empty()
+        && all.statuses.is_empty()
     {
         note!("warning: no tenant has the plan {plan}. `quorumgate show` lists the plans.");
     }
