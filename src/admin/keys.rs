@@ -102,7 +102,7 @@ pub async fn create(
         return Ok(Json(KeySecret { name: request.name, key: secret, warnings, ..KeySecret::default() }));
     }
     if request.key.is_some() || request.sha256.is_some() {
-        warnings.extend(revoked_secrets::check(&principal, &view, std::slice::from_ref(&key))?);
+        revoked_secrets::check(&principal, &view, std::slice::from_ref(&key), request.allow_data_loss)?;
     }
 
     let patch = KeyPatch { limits: request.limits, models: Some(request.models), ..KeyPatch::default() };

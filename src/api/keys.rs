@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::monitoring::QuotaLimit;
 use super::operators::Role;
-use super::tenants::{DryRunQuery, present};
+use super::tenants::{DataLossQuery, present};
 use super::{
     AuditRule, AuditedErrors, BodyContent, EmptyBody, Matched, Names, NoQuery, OnLookalike, Operation,
     PageSize, schema,
@@ -40,7 +40,7 @@ pub const CREATE_KEY: Operation<NoQuery, CreateKeyRequest, KeySecret> = Operatio
 .adds_tenants()
 .if_misspelled("If the ID is wrong, delete the key and create it again.");
 
-pub const IMPORT_KEYS: Operation<DryRunQuery, KeyImport, KeysImported> = Operation::patch(
+pub const IMPORT_KEYS: Operation<DataLossQuery, KeyImport, KeysImported> = Operation::patch(
     "importKeys",
     "/v1/keys",
     "Add existing API keys by their hashes, either all or none. Keys that the cluster has are skipped.",
@@ -187,6 +187,9 @@ pub struct CreateKeyRequest {
     /// tenant and scopes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub migrate: bool,
+    /// Create the key even if its secret was revoked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
     /// The key's own limits in quotas that are keyed by client, in the syntax of the gateway configuration.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, Value>,
@@ -239,7 +242,7 @@ pub struct KeysImported {
     pub unchanged: usize,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
-    /// Scopes that no route names, and secrets that were revoked.
+    /// Scopes that no route names.
     pub warnings: Vec<String>,
     /// Set in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -15,6 +15,7 @@ use api::keys::{
     CREATE_KEY, CreateKeyRequest, DELETE_KEY, KeyChanged, KeyFound, KeyInfo, KeyQuery, KeySecret, LIST_KEYS,
     ROTATE_KEY, RotateKeyRequest,
 };
+use api::tenants::DataLossQuery;
 use clap::Subcommand;
 use config::gateway::GatewayConfiguration;
 use config::ids::{KeyName, TenantId};
@@ -58,6 +59,9 @@ enum KeyCommand {
         /// Import an existing key by the SHA-256 of its secret, in hexadecimal or base64.
         #[arg(long, value_name = "HASH", conflicts_with = "from_stdin")]
         sha256: Option<String>,
+        /// Create the key even if its secret was revoked.
+        #[arg(long)]
+        allow_data_loss: bool,
         #[command(flatten)]
         settings: SettingArgs,
         #[command(flatten)]
@@ -71,6 +75,9 @@ enum KeyCommand {
         /// Validate the file against the cluster, without changing anything.
         #[arg(long)]
         dry_run: bool,
+        /// Import keys even if their secrets were revoked.
+        #[arg(long)]
+        allow_data_loss: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -160,7 +167,17 @@ struct AllKeys {
 impl Key {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            KeyCommand::Create { name, tenant, scopes, valid_for, from_stdin, sha256, settings, admin } => {
+            KeyCommand::Create {
+                name,
+                tenant,
+                scopes,
+                valid_for,
+                from_stdin,
+                sha256,
+                allow_data_loss,
+                settings,
+                admin,
+            } => {
                 let limits = limit_changes(&settings.limits, &[])?;
                 let models = settings.models;
                 let key = from_stdin.then(read_secret).transpose()?;
@@ -172,13 +189,20 @@ impl Key {
                     key,
                     sha256,
                     migrate: false,
+                    allow_data_loss,
                     limits,
                     models,
                 };
                 create(admin, &request, format).await
             }
-            KeyCommand::Import { file, dry_run, admin } => {
-                import::run(admin, &Input::load_list(&file)?, dry_run, format).await
+            KeyCommand::Import { file, dry_run, allow_data_loss, admin } => {
+                import::run(
+                    admin,
+                    &Input::load_list(&file)?,
+                    DataLossQuery { allow_data_loss, dry_run },
+                    format,
+                )
+                .await
             }
             KeyCommand::Set(args) => args.run(format).await,
             KeyCommand::Pause { key, admin } => edit::set_paused(admin, key, true, format).await,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::keys::{HashedKey, KeyImport, KeyRoom, KeysImported};
-use api::tenants::DryRunQuery;
+use api::tenants::DataLossQuery;
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Query, State};
@@ -33,13 +33,13 @@ enum KeyImportError {
 
 pub async fn import(
     State(admin): State<Arc<AdminState>>,
-    Query(query): Query<DryRunQuery>,
+    Query(query): Query<DataLossQuery>,
     principal: Principal,
     JsonBody(request): JsonBody<KeyImport>,
 ) -> Result<Json<KeysImported>, AdminRejection> {
     let now = time::of_issue(&admin, false).await?;
     let view = admin.replica.view();
-    let validate = move || prepare(&principal, &view, request, now);
+    let validate = move || prepare(&principal, &view, request, now, query.allow_data_loss);
     let (keys, mut response) = admin.offload.run(Lane::Configuration, validate).await?;
 
     if !query.dry_run {
@@ -54,6 +54,7 @@ fn prepare(
     view: &View,
     request: KeyImport,
     now: UnixMs,
+    allow_data_loss: bool,
 ) -> Result<(Vec<ApiKey>, KeysImported), AdminRejection> {
     if request.keys.len() > KeyImport::KEYS_MAX {
         return Err(AdminRejection::invalid(KeyImportError::TooMany));
@@ -70,8 +71,8 @@ fn prepare(
     // Finds the conflicts that the leader would find, so that a dry run reports them too.
     view.keyring.with_imported(&keys).map_err(|error| conflict(view, error))?;
 
-    let mut warnings = Vec::from_iter(revoked_secrets::check(principal, view, &keys)?);
-    warnings.extend(scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes)));
+    revoked_secrets::check(principal, view, &keys, allow_data_loss)?;
+    let warnings = scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes));
 
     let new_names = keys.iter().map(|key| &key.name).filter(|name| view.keyring.key(name).is_none());
     let created = BTreeSet::from_iter(new_names).len();

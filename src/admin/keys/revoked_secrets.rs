@@ -1,23 +1,21 @@
-//! Keeps an import from silently making a revoked secret work again. Pure.
+//! Keeps an import from making a revoked secret work again. Pure.
 
 use api::operators::Role;
 use state::keyring::ApiKey;
 use state::view::View;
 
 use crate::access::Principal;
-use crate::rejection::AdminRejection;
+use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
 
-/// A warning if one of `keys` has a revoked secret.
-///
-/// # Errors
-/// For a provisioner, which cannot revoke, and so may not undo a revocation either.
+/// A provisioner cannot revoke, so it cannot allow this either.
 pub(super) fn check(
     principal: &Principal,
     view: &View,
     keys: &[ApiKey],
-) -> Result<Option<String>, AdminRejection> {
+    allow_data_loss: bool,
+) -> Result<(), AdminRejection> {
     let mut revoked = keys.iter().filter(|key| view.keyring.is_revoked(&key.hash));
-    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(None) };
+    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(()) };
 
     if principal.role == Role::Provisioner {
         return Err(AdminRejection::forbidden(format!(
@@ -25,9 +23,12 @@ pub(super) fn check(
              the key with a new secret."
         )));
     }
-    Ok(Some(format!(
-        "{} API key(s), such as {name}, have a secret that was revoked, and that works again with this \
-         import. If it has leaked, run `quorumgate key rotate {name} --overlap 0s`.",
+    if allow_data_loss {
+        return Ok(());
+    }
+    Err(AdminRejection::conflict(format!(
+        "The secret of {} API key(s), such as {name}, was revoked, and would work again. Leave these keys out, \
+         or create them with new secrets. {ALLOW_DATA_LOSS}",
         1 + revoked.count()
     )))
 }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
-use api::tenants::DryRunQuery;
+use api::tenants::DataLossQuery;
 use config::date::DateOrTime;
 use config::gateway::GatewayConfiguration;
 use gateway_io::note;
@@ -42,7 +42,7 @@ impl CommandFailure for ImportFailure {}
 pub(super) async fn run(
     admin: AdminArgs,
     input: &Input,
-    dry_run: bool,
+    DataLossQuery { allow_data_loss, dry_run }: DataLossQuery,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     let KeyFile { mut keys, warnings } = key_file::parse(&input.text)
@@ -57,7 +57,7 @@ pub(super) async fn run(
     }
 
     let batches = batches(keys);
-    let mut validated = validate(admin, &batches).await?;
+    let mut validated = validate(admin, &batches, allow_data_loss).await?;
     // The dry run of a single batch has already checked the room.
     if let Some(room) = validated.room.take()
         && batches.len() > 1
@@ -65,7 +65,7 @@ pub(super) async fn run(
         room::check(room, batches.iter().flat_map(|batch| &batch.keys)).map_err(ImportFailure::NoRoom)?;
     }
     print_warnings(&validated.warnings);
-    let result = if dry_run { validated } else { store(admin, &batches).await? };
+    let result = if dry_run { validated } else { store(admin, &batches, allow_data_loss).await? };
 
     let label = if dry_run { "Dry run. API keys to import" } else { "API keys imported" };
     print_value(format, &result, |result| {
@@ -116,11 +116,15 @@ fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
     batches.into_iter().map(|keys| KeyImport { keys }).collect()
 }
 
-async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
+async fn validate(
+    admin: AdminArgs,
+    batches: &[KeyImport],
+    allow_data_loss: bool,
+) -> Result<KeysImported, CommandError> {
     let mut result = KeysImported::default();
     for (index, batch) in batches.iter().enumerate() {
         print_progress("Validated", batches, index);
-        let call = IMPORT_KEYS.with(&DryRunQuery { dry_run: true }, batch);
+        let call = IMPORT_KEYS.with(&DataLossQuery { allow_data_loss, dry_run: true }, batch);
         let reply = client::send(admin.address, &call, CHANGE_TIMEOUT).await;
         add(&mut result, reply.map_err(ImportFailure::Rejected)?.value);
     }
@@ -138,13 +142,18 @@ fn key_count(batches: &[KeyImport]) -> usize {
     batches.iter().map(|batch| batch.keys.len()).sum()
 }
 
-async fn store(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
+async fn store(
+    admin: AdminArgs,
+    batches: &[KeyImport],
+    allow_data_loss: bool,
+) -> Result<KeysImported, CommandError> {
     let total = key_count(batches);
     let mut result = KeysImported::default();
     for (index, batch) in batches.iter().enumerate() {
         print_progress("Imported", batches, index);
         let stored = result.created + result.unchanged;
-        let reply = admin.change(&IMPORT_KEYS.with(&DryRunQuery::default(), batch)).await;
+        let reply =
+            admin.change(&IMPORT_KEYS.with(&DataLossQuery { allow_data_loss, dry_run: false }, batch)).await;
         let reply = reply.map_err(|source| ImportFailure::Interrupted { stored, total, source })?;
         add(&mut result, reply.value);
     }

@@ -89,10 +89,14 @@ fn a_provisioner_reads_no_secret_of_the_configuration_and_revives_no_revoked_one
     std::fs::write(cluster.folder.path().join("tenants.csv"), "tenant,credit\nacme,20").expect("written");
     ok(&run("tenant import tenants.csv"));
 
-    // and only an operator can import the secret again, with a warning
+    // and only an operator can import the secret again, and must allow that
     ok(&run("key delete old"));
-    assert_fails(&run(&create), "was revoked");
-    let imported = cluster.run(&Vec::from_iter(create.split(' ')));
-    assert!(String::from_utf8_lossy(&imported.stderr).contains("was revoked"), "{imported:?}");
+    std::fs::write(cluster.folder.path().join("keys.csv"), format!("name,tenant,sha256\nold,acme,{HASH}"))
+        .expect("written");
+    for line in [create.as_str(), "key import keys.csv"] {
+        assert_fails(&run(&format!("{line} --allow-data-loss")), "only the role operator");
+        assert_fails(&cluster.run(&Vec::from_iter(line.split(' '))), "would work again");
+    }
+    ok(&cluster.run(&["key", "import", "keys.csv", "--allow-data-loss"]));
     assert_eq!(until_decided(|| cluster.get(0, "/", Some(SECRET))).status, 200);
 }
