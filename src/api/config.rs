@@ -154,7 +154,8 @@ pub struct ChangeOptions {
     /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
-    /// Reject the change unless every member confirms that it has the secrets that the change adds.
+    /// If the change adds a secret or a TLS file, also reject it while a member is down. Running members must
+    /// always have it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub require_secrets: bool,
     /// Report what would change, without changing anything.

@@ -127,7 +127,8 @@ pub struct ChangeArgs {
     /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
     #[arg(long)]
     pub allow_data_loss: bool,
-    /// Fail unless every member confirms that it has the secrets that the change adds.
+    /// If the change adds a secret or a TLS file, also fail while a member is down. Running members must
+    /// always have it.
     #[arg(long)]
     pub require_secrets: bool,
 }

@@ -306,14 +306,14 @@ impl<'a> Attempts<'a> {
         let now = self.admin.world.clock.wall();
         draft.warnings.extend(plan::time_zone_warnings(view.configuration.as_deref(), &draft.document, now));
 
-        if self.change.options.require_secrets {
-            let gaps = self.admin.monitor.secret_gaps(&view, &draft.document).await;
-            if !gaps.is_empty() {
-                let lines: String = gaps.iter().map(|gap| format!("\n  {gap}")).collect();
-                return Err(AdminRejection::invalid(format!(
-                    "Every node needs the new secrets first:{lines}"
-                )));
-            }
+        // A node that is down serves no request, and its startup probe checks the secrets when it returns.
+        let mut gaps = self.admin.monitor.secret_gaps(&view, &draft.document).await;
+        gaps.retain(|gap| gap.is_certain() || self.change.options.require_secrets);
+        if !gaps.is_empty() {
+            let lines: String = gaps.iter().map(|gap| format!("\n  {gap}")).collect();
+            return Err(AdminRejection::invalid(format!(
+                "Every node needs the new secrets and TLS files first:{lines}"
+            )));
         }
 
         // Those steps can be slow, and tenants and operators change without a new revision.

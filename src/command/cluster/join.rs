@@ -21,7 +21,7 @@ pub struct Join {
     /// How long to wait. The node keeps trying after the command exits.
     #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
-    /// Exit with 1 if the node cannot read a TLS file of an upstream. By default that is only a warning.
+    /// Exit with 1 at once if the node cannot read a secret or a TLS file. By default it waits for the file.
     #[arg(long)]
     strict: bool,
 }
@@ -48,7 +48,15 @@ impl Join {
                 Ok(reply) => match self.check(&reply.value).await? {
                     JoinProgress::Joined(line) => {
                         client::print_reply(format, &reply, |_| line + "\n")?;
-                        return Ok(self.report_unreadable_files().await);
+                        return Ok(ExitCode::SUCCESS);
+                    }
+                    JoinProgress::Unreadable(problem) => {
+                        note!(
+                            "On this node, {}\nMake them readable for the node's user before you restart \
+                             another node.",
+                            printable::lines(&problem)
+                        );
+                        return Ok(ExitCode::FAILURE);
                     }
                     JoinProgress::Pending(line) => {
                         printer.print(&line)?;
@@ -65,31 +73,24 @@ impl Join {
         }
     }
 
-    /// An upstream's TLS files do not fail the startup probe, but its routes return 502 without them.
-    async fn report_unreadable_files(&self) -> ExitCode {
-        let problem = match probe::startup(self.admin.address, READ_TIMEOUT).await {
-            Ok(mut readiness) => readiness.components.remove(Readiness::SECRETS).and_then(|it| it.detail),
-            Err(error) => Some(format!("the files of its upstreams could not be checked: {error}")),
-        };
-        let Some(problem) = problem else { return ExitCode::SUCCESS };
-
-        note!(
-            "warning: On this node, {}\nMake the files readable for the node's user before you restart \
-             another node.",
-            printable::lines(&problem)
-        );
-        if self.strict { ExitCode::FAILURE } else { ExitCode::SUCCESS }
-    }
-
     /// A node has joined once it has its role, and passes its startup probe.
     async fn check(&self, status: &Status) -> Result<JoinProgress, JoinError> {
         let role = match progress(status)? {
             JoinProgress::Joined(role) => role,
-            pending @ JoinProgress::Pending(_) => return Ok(pending),
+            other => return Ok(other),
         };
 
         let obstacle = match probe::startup(self.admin.address, READ_TIMEOUT).await {
-            Ok(readiness) => startup_obstacle(&readiness),
+            Ok(readiness) => {
+                let unreadable =
+                    readiness.components.get(Readiness::SECRETS).and_then(|it| it.detail.clone());
+                if self.strict
+                    && let Some(problem) = unreadable
+                {
+                    return Ok(JoinProgress::Unreadable(problem));
+                }
+                startup_obstacle(&readiness)
+            }
             Err(error) => Some(error.to_string()),
         };
         Ok(match obstacle {
@@ -107,6 +108,8 @@ impl Join {
 enum JoinProgress {
     Joined(String),
     Pending(String),
+    /// With `--strict`, the node lacks a secret or a TLS file.
+    Unreadable(String),
 }
 
 /// Why the startup probe fails. `None` if it passes, or if only the cluster's first configuration is missing.

@@ -1,8 +1,8 @@
 //! Compares the secrets of the members, which a rolling restart changes one node at a time.
 //!
-//! A new secret can be used once every member has it. A replaced HS256 secret gets its new fingerprint once
-//! every voter has it. A majority is not enough: after an operator has replaced a leaked secret on one node,
-//! the others would bring it back.
+//! A new secret or TLS file can be used once every running member has it. A replaced HS256 secret gets its
+//! new fingerprint once every voter has it. A majority is not enough: after an operator has replaced a leaked
+//! secret on one node, the others would bring it back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,6 +32,11 @@ pub enum SecretGap {
 }
 
 impl SecretGap {
+    /// Whether the node is running, and has reported that it lacks the secret.
+    pub fn is_certain(&self) -> bool {
+        matches!(self, Self::Missing { .. })
+    }
+
     /// `missing` is `None` if the node has not reported.
     fn of(node: String, missing: Option<Vec<SecretSource>>) -> Option<Self> {
         match missing {
@@ -67,8 +72,7 @@ impl Monitor {
     /// does not respond.
     pub(super) async fn own_secret_errors(&self) -> Option<Vec<String>> {
         let active = self.node.replica.view().configuration.clone().unwrap_or_default();
-        let mut wanted = sources(&active);
-        wanted.extend(tls_files(&active));
+        let wanted = sources(&active);
         if wanted.is_empty() {
             return Some(Vec::new());
         }
@@ -167,18 +171,18 @@ fn fingerprints(issuers: &[Issuer]) -> Vec<Option<String>> {
     signing_secrets(issuers).map(|(_, fingerprint)| fingerprint.clone()).collect()
 }
 
-/// The files for TLS to upstreams. A configuration is accepted without them, so a missing one raises the
-/// alert, but does not fail the startup probe.
+/// The files for TLS to upstreams and identity providers.
 fn tls_files(document: &GatewayConfiguration) -> impl Iterator<Item = SecretSource> {
     let settings = document.upstreams.iter().filter_map(|upstream| upstream.tls.as_ref());
     let files = settings.flat_map(|tls| {
         let client = tls.client.iter().flat_map(|files| [&files.certificate, &files.key]);
         tls.ca.iter().chain(client)
     });
-    files.cloned().map(SecretSource::File)
+    let of_issuers = document.issuers.iter().flat_map(|issuer| &issuer.ca);
+    files.chain(of_issuers).cloned().map(SecretSource::File)
 }
 
-/// Every secret that a configuration names.
+/// Every secret and TLS file that a configuration needs on each node.
 fn sources(document: &GatewayConfiguration) -> BTreeSet<SecretSource> {
     let issuers = &document.issuers;
     let clients = issuers.iter().flat_map(|issuer| &issuer.login).flat_map(|login| login.all_clients());
@@ -191,5 +195,6 @@ fn sources(document: &GatewayConfiguration) -> BTreeSet<SecretSource> {
         sources.extend(credentials.bearer_token.iter().chain(credentials.headers.values()).cloned());
         sources.extend(credentials.basic_auth.iter().map(|basic| basic.password.clone()));
     }
+    sources.extend(tls_files(document));
     sources
 }

@@ -265,16 +265,25 @@ fn a_draining_node_serves_until_a_second_signal() {
 }
 
 #[test]
-fn join_names_an_unreadable_tls_file_of_an_upstream() {
-    let gateway = "upstreams: {shop: {endpoints: ['https://127.0.0.1:1'], tls: {ca: gone.pem}}}\n\
+fn an_unreadable_tls_file_of_an_upstream_fails_apply_the_startup_probe_and_join() {
+    // given a configuration that is accepted only once its file exists
+    let gateway = "upstreams: {shop: {endpoints: ['https://127.0.0.1:1'], tls: {ca: shop.pem}}}\n\
                    routes: [{name: shop, match: {path: /}, upstream: shop, access: public}]\n";
     let cluster = Cluster::start(1, GATEWAY);
-    assert!(cluster.cluster(0, &["join", "--strict"]).status.success());
-    cluster.apply(gateway);
+    let file = cluster.folder.path().join("shop.pem");
+    support::assert_fails(&cluster.apply(gateway), "shop.pem");
+    std::fs::copy(cluster.folder.path().join("pki/ca.pem"), &file).expect("copied");
+    support::ok(&cluster.apply(gateway));
+    support::ok(&cluster.cluster(0, &["join", "--strict"]));
 
-    for (args, code) in [(&["join"][..], 0), (&["join", "--strict"], 1)] {
+    // when the file disappears
+    std::fs::remove_file(&file).expect("removed");
+
+    // then the node holds up a rolling restart
+    assert_eq!(cluster.admin(0, "/readyz/startup").status, 503);
+    for (args, code) in [(&["join", "--timeout", "1s"][..], 2), (&["join", "--strict"], 1)] {
         let output = cluster.cluster(0, args);
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("gone.pem"), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("shop.pem"), "{output:?}");
     }
 }

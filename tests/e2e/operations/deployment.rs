@@ -45,14 +45,12 @@ fn a_secret_is_used_or_rotated_only_once_every_node_has_it() {
         )
         .expect("written");
         fs::write(folder.join("echo.key"), "key").expect("written");
-        let apply = || {
-            let output = cluster.run(&["apply", "next.yaml", "--require-secrets"]);
-            assert_timing!(!format!("{output:?}").contains("has not reported its secrets"), "{output:?}");
-            output
-        };
-        assert_fails(&apply(), "node-3 cannot read the secret file echo.key");
+        let rejected = cluster.run(&["apply", "next.yaml"]);
+        // A node that stalls counts as down.
+        assert_timing!(rejected.status.code() == Some(2), "{rejected:?}");
+        assert_fails(&rejected, "node-3 cannot read the secret file echo.key");
         copy_to_third("echo.key");
-        assert!(ok(&apply()).contains("revision 2 is active"));
+        assert!(ok(&cluster.run(&["apply", "next.yaml"])).contains("revision 2 is active"));
 
         // when only a majority has a replaced secret, then the restart continues with the old one active
         fs::write(folder.join("dev.secret"), "n".repeat(32)).expect("written");
@@ -71,6 +69,24 @@ fn a_secret_is_used_or_rotated_only_once_every_node_has_it() {
             });
         }
     });
+}
+
+#[test]
+fn a_node_that_is_down_blocks_a_new_secret_only_on_request() {
+    let mut cluster = Cluster::start_with_stable_leader(3, GATEWAY);
+    let folder = cluster.folder.path().to_owned();
+    let active = fs::read_to_string(folder.join("gateway.yaml")).expect("readable");
+    let next = active.replace("echo: {", "echo: {credential: {file: echo.key}, ");
+    fs::write(folder.join("next.yaml"), next).expect("written");
+    fs::write(folder.join("echo.key"), "key").expect("written");
+
+    assert!(cluster.terminate(2).success());
+
+    let required = cluster.run(&["apply", "next.yaml", "--require-secrets"]);
+    assert_fails(&required, "node-3 has not reported its secrets");
+    let applied = cluster.run(&["apply", "next.yaml"]);
+    assert!(applied.status.success(), "{applied:?}");
+    assert_eq!(cluster.status(0)["revision"], 2);
 }
 
 #[test]
