@@ -3,6 +3,7 @@
 
 mod import;
 mod listing;
+mod reused_names;
 mod revoked_secrets;
 mod rotation;
 pub(crate) mod scopes;
@@ -33,6 +34,7 @@ use self::scopes::{InvalidScopes, normalize_scopes};
 pub use self::update::update;
 use super::access::{Principal, provisioner};
 use super::extract::{JsonBody, later, optional_duration, reject_misspelled_filters};
+use super::offload::Lane;
 use super::rejection::AdminRejection;
 use super::{AdminState, time};
 
@@ -103,6 +105,12 @@ pub async fn create(
     }
     if request.key.is_some() || request.sha256.is_some() {
         revoked_secrets::check(&principal, &view, std::slice::from_ref(&key), request.allow_data_loss)?;
+    }
+    let accounts = admin.monitor.accounts();
+    if !request.allow_data_loss && reused_names::can_be_inherited(&accounts) {
+        let view = Arc::clone(&view);
+        let keys = [key.clone()];
+        admin.offload.run(Lane::Configuration, move || reused_names::check(&view, &accounts, &keys)).await?;
     }
 
     let patch = KeyPatch { limits: request.limits, models: Some(request.models), ..KeyPatch::default() };

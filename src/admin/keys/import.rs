@@ -8,12 +8,14 @@ use api::tenants::DataLossQuery;
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Query, State};
+use state::accounts::Accounts;
 use state::keyring::{ApiKey, KeyCapacity, KeyringChange, KeyringError};
 use state::view::View;
 use world::UnixMs;
 
 use super::{
-    InvalidKey, commit, normalize_scopes, parse_expiry, parse_name, parse_tenant, revoked_secrets, scopes,
+    InvalidKey, commit, normalize_scopes, parse_expiry, parse_name, parse_tenant, reused_names,
+    revoked_secrets, scopes,
 };
 use crate::access::{Principal, provisioner};
 use crate::extract::JsonBody;
@@ -39,7 +41,8 @@ pub async fn import(
 ) -> Result<Json<KeysImported>, AdminRejection> {
     let now = time::of_issue(&admin, false).await?;
     let view = admin.replica.view();
-    let validate = move || prepare(&principal, &view, request, now, query.allow_data_loss);
+    let accounts = admin.monitor.accounts();
+    let validate = move || prepare(&principal, &view, &accounts, request, now, query.allow_data_loss);
     let (keys, mut response) = admin.offload.run(Lane::Configuration, validate).await?;
 
     if !query.dry_run {
@@ -52,6 +55,7 @@ pub async fn import(
 fn prepare(
     principal: &Principal,
     view: &View,
+    accounts: &Accounts,
     request: KeyImport,
     now: UnixMs,
     allow_data_loss: bool,
@@ -72,6 +76,9 @@ fn prepare(
     view.keyring.with_imported(&keys).map_err(|error| conflict(view, error))?;
 
     revoked_secrets::check(principal, view, &keys, allow_data_loss)?;
+    if !allow_data_loss {
+        reused_names::check(view, accounts, &keys)?;
+    }
     let warnings = scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes));
 
     let new_names = keys.iter().map(|key| &key.name).filter(|name| view.keyring.key(name).is_none());

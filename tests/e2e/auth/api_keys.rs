@@ -154,6 +154,33 @@ fn without_issuers_a_token_that_matches_no_key_is_rejected_and_not_recorded() {
 }
 
 #[test]
+fn a_reused_name_inherits_no_credit_that_may_be_another_tenants() {
+    for (parts, flags, is_shared) in [
+        ("client", "", true),
+        ("[client, route]", " --route orders", true),
+        ("[tenant, client]", " --tenant acme", false),
+    ] {
+        let gateway = GATEWAY
+            .replace("key: tenant", &format!("key: {parts}"))
+            .replace("[orders]}", "[orders]}, quotas: [monthly]");
+        let cluster = Cluster::start(1, &gateway);
+        run(&cluster, "key create ci --tenant acme");
+        run(&cluster, &format!("quota grant monthly 9 --client ci --id order{flags}"));
+        run(&cluster, "key delete ci");
+
+        run(&cluster, "key create other --tenant globex");
+        let reused = cluster.run(&["key", "create", "ci", "--tenant", "globex"]);
+
+        if is_shared {
+            assert_fails(&reused, "would inherit the usage and credit");
+            run(&cluster, "key create ci --tenant acme --allow-data-loss");
+        } else {
+            ok(&reused);
+        }
+    }
+}
+
+#[test]
 fn a_revoked_key_is_not_called_expired() {
     let cluster = Cluster::start(1, GATEWAY);
     let (secret, _) = run(&cluster, "key create ci --scope orders");

@@ -195,7 +195,8 @@ routes:
 
     assert!(warnings.contains("48 requests of unspent credit in quota credit"), "{warnings}");
     assert!(warnings.contains("7 requests of unspent credit in quota calls"), "{warnings}");
-    cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme")));
+    assert!(!run("key create ci --tenant globex").status.success());
+    cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme --allow-data-loss")));
 }
 
 const BY_CUSTOMER: &str = "
