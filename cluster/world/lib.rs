@@ -117,6 +117,27 @@ pub trait Net: Send + Sync {
     fn socket<'s>(&self, _stream: &'s dyn Stream) -> Option<&'s dyn SocketOptions> {
         None
     }
+
+    /// The user of this machine who has opened a stream that this network has accepted. An error means that
+    /// the user is unknown, as it is for a client on another machine, or for a stream that has been wrapped.
+    fn peer_user<'a>(&'a self, _stream: &'a dyn Stream) -> BoxFuture<'a, io::Result<LocalUser>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+
+    /// The names of a local user's groups. An unknown user has none.
+    fn user_groups(&self, _uid: u32) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+}
+
+/// A user of the node's machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalUser {
+    /// Root or the node's own user, who can read the node's files anyway.
+    Privileged,
+    Other {
+        uid: u32,
+    },
 }
 
 /// An SRV record.

@@ -12,6 +12,7 @@ pub mod controller;
 pub mod credentials;
 mod cross_site;
 pub mod dry_run;
+pub mod local_users;
 pub mod misplaced_secrets;
 pub mod provisioner;
 mod team;

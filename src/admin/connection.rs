@@ -30,7 +30,9 @@ use message::caller::Proxies;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 use world::hooks::panic_point;
-use world::{Listener, Stream};
+use world::{Listener, Net, Stream};
+
+use super::access::local_users::LocalCaller;
 
 /// For the head of a connection's first request.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +53,8 @@ pub struct Peer {
 /// What precedes HTTP on a connection.
 #[derive(Clone)]
 pub enum Transport {
-    Plain,
+    /// Nothing, but the client's user is identified. Its requests have a [`LocalCaller`] as an extension.
+    Loopback(Arc<dyn Net>),
     Tls(TlsAcceptor),
     /// Load balancers that use the PROXY protocol may send its header. Some do so in health checks, and some
     /// do not.
@@ -97,6 +100,11 @@ async fn serve_connection(
     router: Router,
     activity: Arc<Activity>,
 ) {
+    let local_caller = match &transport {
+        Transport::Loopback(net) => Some(Arc::new(LocalCaller::identify(Arc::clone(net), &*stream).await)),
+        Transport::Tls(_) | Transport::OptionalProxyHeader(_) => None,
+    };
+
     let stream: Box<dyn Stream> = Box::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
     let (stream, certificate) = match transport {
         Transport::OptionalProxyHeader(proxies) if proxies.sends_proxy_protocol(address) => {
@@ -105,7 +113,7 @@ async fn serve_connection(
                 Ok(Err(_)) | Err(_) => return,
             }
         }
-        Transport::Plain | Transport::OptionalProxyHeader(_) => (stream, None),
+        Transport::Loopback(_) | Transport::OptionalProxyHeader(_) => (stream, None),
         Transport::Tls(tls) => match tls.handshake(stream).await {
             Ok(secured) => (secured.stream, secured.certificate),
             Err(error) => return debug!(reason = error.slug(), "TLS handshake with the admin API failed"),
@@ -119,6 +127,9 @@ async fn serve_connection(
         let mut request = request.map(|body| RequestBody::new(body, activity.clone()));
         request.extensions_mut().insert(ConnectInfo(Peer { address, certificate: certificate.clone() }));
         request.extensions_mut().insert(activity.clone());
+        if let Some(caller) = &local_caller {
+            request.extensions_mut().insert(Arc::clone(caller));
+        }
         let response = router.call(request);
         let activity = activity.clone();
         async move {
@@ -229,7 +240,7 @@ mod tests {
 
     /// A server with a limit of one connection.
     fn server() -> mpsc::Sender<DuplexStream> {
-        server_with(Transport::Plain)
+        server_with(Transport::Loopback(gateway_io::os::real().net))
     }
 
     /// A server that takes PROXY headers from `network`.

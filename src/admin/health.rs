@@ -7,6 +7,12 @@ use axum::{Json, Router};
 
 use super::AdminState;
 
+const LIVE: &str = "/livez";
+const READY: &str = "/readyz";
+const READY_FOR_TOKENS: &str = "/readyz/tokens";
+const STARTED: &str = "/readyz/startup";
+pub const PROBES: [&str; 4] = [LIVE, READY, READY_FOR_TOKENS, STARTED];
+
 /// `filter` selects how much of the readiness the response reveals.
 pub fn router<S: Clone + Send + Sync + 'static>(
     admin: &AdminState,
@@ -23,8 +29,8 @@ pub fn router<S: Clone + Send + Sync + 'static>(
     let monitor = admin.monitor.clone();
     let startup = move || async move { respond(monitor.startup_readiness().await, Readiness::serves) };
     Router::new()
-        .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", readyz(Readiness::serves))
-        .route("/readyz/tokens", readyz(Readiness::serves_tokens))
-        .route("/readyz/startup", get(startup))
+        .route(LIVE, get(|| async { "ok\n" }))
+        .route(READY, readyz(Readiness::serves))
+        .route(READY_FOR_TOKENS, readyz(Readiness::serves_tokens))
+        .route(STARTED, get(startup))
 }

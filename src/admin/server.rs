@@ -28,8 +28,9 @@ pub fn serve(
     connections_max: usize,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let transport = Transport::Loopback(Arc::clone(&admin.world.net));
         let router = router(&admin).layer(axum::middleware::from_fn_with_state(admin, authentication::local));
-        connection::serve(listener, Transport::Plain, router, connections_max).await;
+        connection::serve(listener, transport, router, connections_max).await;
     })
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use world::{BoxFuture, Listener, Net, Reserved, Service, Share, SocketOptions, Stream, World};
+use world::{BoxFuture, Listener, LocalUser, Net, Reserved, Service, Share, SocketOptions, Stream, World};
 
 use gateway_io::forward_writes;
 
@@ -69,6 +69,14 @@ impl Net for LimitedNet {
             Some(counted) => self.net.socket(&*counted.stream),
             None => self.net.socket(stream),
         }
+    }
+
+    fn peer_user<'a>(&'a self, stream: &'a dyn Stream) -> BoxFuture<'a, io::Result<LocalUser>> {
+        self.net.peer_user(stream)
+    }
+
+    fn user_groups(&self, uid: u32) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        self.net.user_groups(uid)
     }
 }
 

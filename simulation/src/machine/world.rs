@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use world::{
-    BootNs, BoxFuture, Clock, Domains, Listener, MonoNs, Net, Rng as Chances, Share, Stream, ThreadError,
-    UnixMs, World,
+    BootNs, BoxFuture, Clock, Domains, Listener, LocalUser, MonoNs, Net, Rng as Chances, Share, Stream,
+    ThreadError, UnixMs, World,
 };
 
 use crate::machine::addresses::HostNumber;
@@ -69,6 +69,11 @@ impl Net for SimNet {
             Share::ReusePort => self.network.listen_too(number, port),
         };
         Ok(Box::new(SimulatedListener { inner, ip: address.ip() }))
+    }
+
+    /// A simulation has only one user.
+    fn peer_user<'a>(&'a self, _: &'a dyn Stream) -> BoxFuture<'a, io::Result<LocalUser>> {
+        Box::pin(async { Ok(LocalUser::Privileged) })
     }
 }
 

@@ -1,8 +1,8 @@
 //! Authentication of admin API requests, and the role check.
 //!
-//! The loopback listener trusts its callers: they have the role owner and state their own name. The remote
-//! listener requires a bearer token, an OIDC token or a client certificate (mTLS). Both reject cross-site
-//! requests from browsers (CSRF, DNS rebinding).
+//! The loopback listener trusts [some users](super::local_users) of the machine: they have the role owner and
+//! state their own name. The remote listener requires a bearer token, an OIDC token or a client certificate
+//! (mTLS). Both reject cross-site requests from browsers (CSRF, DNS rebinding).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api::Description;
 use api::operators::{CALLER_HEADER, Role};
 use auth::{AuthError, PeerCertificate, api_key, jwt};
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{ConnectInfo, Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -19,6 +19,7 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::KeyHash;
 use state::keyring::operators::ExternalCredential;
 
+use super::local_users::LocalCaller;
 use super::{Principal, audit, controller, credentials, cross_site};
 use crate::connection::Peer;
 use crate::rejection::AdminRejection;
@@ -79,10 +80,21 @@ enum Forbidden {
 }
 
 /// The middleware of the loopback listener.
-pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next: Next) -> Response {
+pub async fn local(
+    State(admin): State<Arc<AdminState>>,
+    Extension(user): Extension<Arc<LocalCaller>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if let Err(error) = cross_site::check_loopback(request.headers()) {
         return AdminRejection::forbidden(error).into_response();
     }
+    let (head, body) = request.into_parts();
+    if let Err(error) = user.authorize(&head.method, head.uri.path()).await {
+        return AdminRejection::forbidden(error).into_response();
+    }
+
+    let request = Request::from_parts(head, body);
     let caller = request.headers().get(CALLER_HEADER);
     let name = caller.map_or_default(|value| String::from_utf8_lossy(value.as_bytes()));
     let principal = Principal { name: printable_name(&name), role: Role::Owner, ..Principal::default() };

@@ -2,6 +2,7 @@
 
 mod coalescing;
 mod connected;
+mod peer_user;
 mod queued;
 
 use std::any::Any;
@@ -18,7 +19,9 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
-use world::{BoxFuture, Listener, Net, QueuedConnection, Reserved, Service, Share, SocketOptions, Stream};
+use world::{
+    BoxFuture, Listener, LocalUser, Net, QueuedConnection, Reserved, Service, Share, SocketOptions, Stream,
+};
 
 use self::coalescing::Coalescing;
 use self::connected::ConnectedSocket;
@@ -132,9 +135,27 @@ impl Net for Sockets {
     }
 
     fn socket<'s>(&self, stream: &'s dyn Stream) -> Option<&'s dyn SocketOptions> {
-        let Coalescing(socket) = (stream as &dyn Any).downcast_ref::<Coalescing<ConnectedSocket>>()?;
-        Some(socket)
+        Some(connected_socket(stream)?)
     }
+
+    fn peer_user<'a>(&'a self, stream: &'a dyn Stream) -> BoxFuture<'a, io::Result<LocalUser>> {
+        Box::pin(async move {
+            if !platform::IDENTIFIES_PEERS {
+                return Ok(LocalUser::Privileged);
+            }
+            let socket = connected_socket(stream).ok_or(io::ErrorKind::Unsupported)?;
+            peer_user::of(&socket.stream).await
+        })
+    }
+
+    fn user_groups(&self, uid: u32) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(peer_user::groups(uid))
+    }
+}
+
+fn connected_socket(stream: &dyn Stream) -> Option<&ConnectedSocket> {
+    let Coalescing(socket) = (stream as &dyn Any).downcast_ref::<Coalescing<ConnectedSocket>>()?;
+    Some(socket)
 }
 
 impl Sockets {

@@ -33,6 +33,9 @@ mod linux {
     /// Whether `SO_REUSEADDR` lets a listener bind the address of a socket that is bound but does not listen.
     pub const CAN_HOLD_PORT: bool = true;
 
+    /// Whether the users of local TCP connections are told apart. Otherwise all count as the node's own user.
+    pub const IDENTIFIES_PEERS: bool = true;
+
     /// The highest soft limit on open files that the kernel is sure to accept below the hard limit.
     pub const SOFT_DESCRIPTORS_MAX: u64 = u64::MAX;
 
@@ -69,6 +72,8 @@ mod macos {
     pub const PEER_CLOSED: PollFlags = PollFlags::HUP;
 
     pub const CAN_HOLD_PORT: bool = false;
+
+    pub const IDENTIFIES_PEERS: bool = false;
 
     /// `OPEN_MAX`. The hard limit is usually unlimited, which the soft limit cannot be.
     pub const SOFT_DESCRIPTORS_MAX: u64 = 10_240;

@@ -5,6 +5,8 @@ mod audit;
 mod billing;
 mod controller;
 mod dry_run;
+#[cfg(target_os = "linux")]
+mod local_users;
 mod provisioner;
 mod stored_yaml;
 mod teams;

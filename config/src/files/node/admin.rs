@@ -13,7 +13,8 @@ use crate::section::section;
 section! {
     /// The admin API.
     pub(super) struct AdminFile {
-        /// A loopback address and port. Every local user has full access through it.
+        /// A loopback address and port. On Linux, only root, the node's user and the group `quorumgate` have
+        /// full access through it.
         listen: SocketAddr = text(parse_loopback).or("127.0.0.1:9101"),
         /// A TLS listener for remote operators, who authenticate with a token or a client certificate.
         https: Option<AdminHttps> = section().optional("none"),

@@ -28,7 +28,7 @@ const IOV_MAX: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ConnectedSocket {
-    stream: TcpStream,
+    pub(super) stream: TcpStream,
     /// When to retry a blocked write. It stays expired until the send buffer is full again, so that all free
     /// room is used.
     retry: Option<Pin<Box<Sleep>>>,
