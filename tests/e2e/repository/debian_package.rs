@@ -84,6 +84,53 @@ fn log_rotation_starts_only_on_a_new_host_and_existing_files_are_kept() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_packaged_node_file_gets_certificates_once_and_another_gets_none() {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    use crate::support::{ok, quorumgate};
+
+    // given an unpacked package
+    let system = tempfile::tempdir().expect("a temporary directory");
+    let path = |path: &str| system.path().join(path);
+    for directory in ["etc/quorumgate", "usr/bin"] {
+        fs::create_dir_all(path(directory)).expect("a directory");
+    }
+    symlink(env!("CARGO_BIN_EXE_quorumgate"), path("usr/bin/quorumgate")).expect("a link");
+    let run = |script: &str, arguments: &[&str]| {
+        let stubs = r#"getent() { :; }; install() { :; }; chgrp() { :; }; . "$script""#;
+        let output = Command::new("sh")
+            .args(["-c", stubs, script])
+            .args(arguments)
+            .env("script", root().join("config/deploy/debian").join(script))
+            .env("DPKG_ROOT", system.path())
+            .output();
+        ok(&output.expect("a shell"));
+    };
+    let certificates = path("etc/quorumgate/single-node");
+
+    // when an upgrade keeps the operator's node file, then nothing is created
+    fs::write(path("etc/quorumgate/node.yaml"), "cluster: {plaintext: true}").expect("a file");
+    run("postinst", &["configure", "0.6.0"]);
+    assert!(!certificates.exists());
+
+    // when the packaged file is installed, then it is valid, and the group can read only the node's key
+    fs::copy(root().join("config/deploy/node.yaml"), path("etc/quorumgate/node.yaml")).expect("a file");
+    run("postinst", &["configure", ""]);
+    ok(&quorumgate(system.path(), &["check", "etc/quorumgate/node.yaml"]));
+    let mode = |name: &str| fs::metadata(certificates.join(name)).expect("it exists").mode() & 0o777;
+    assert_eq!([".", "node-1.key", "ca.key"].map(mode), [0o750, 0o640, 0o600]);
+
+    // and an upgrade keeps the certificates, and a purge deletes them
+    let key = || fs::read(certificates.join("node-1.key")).expect("a key");
+    let first_key = key();
+    run("postinst", &["configure", "0.7.0"]);
+    assert_eq!(key(), first_key);
+    run("postrm", &["purge"]);
+    assert!(!certificates.exists());
+}
+
+#[test]
 fn removal_stops_the_unit_without_disabling_it() {
     assert_eq!(commands("prerm", &["remove"], "enabled"), ["stop"]);
     assert!(commands("prerm", &["upgrade", "0.3.0"], "enabled").is_empty());
