@@ -230,10 +230,26 @@ fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first() {
     let output = folder.run("simulate shop.yaml shop.yaml --traffic access.log --nodes 1", 0);
 
     assert!(output.starts_with("WARNING: The first configuration disagrees with the log"), "{output}");
-    for part in ["acme 8 (logged: 0)", "(logged: 100%)", "20.0% of the log was evaluated"] {
+    for part in ["acme 8 (logged: 0)", "20.0% of the log was evaluated"] {
         assert!(output.contains(part), "{part} is missing in {output}");
     }
     assert!(!output.contains("limits no tenant"), "{output}");
+}
+
+#[test]
+fn the_cluster_compares_timeouts_with_the_log_but_no_limit_that_only_repetition_reaches() {
+    let slow = r#""total_us":900000,"head_us":900000,"upstream_us":900000"#;
+    let folder = Folder::with(&[
+        ("hourly.yaml", &SHOP.replace("60/min", "12/h")),
+        ("hasty.yaml", &SHOP.replace("upstream: shop", "upstream: shop, timeout: 500ms")),
+        ("access.log", &log(&["acme"]).replace(r#""total_us":900"#, slow)),
+    ]);
+
+    let hourly = folder.run("simulate hourly.yaml hourly.yaml --traffic access.log --nodes 1", 0);
+    let hasty = folder.run("simulate hasty.yaml hasty.yaml --traffic access.log --nodes 1", 3);
+
+    assert!(hourly.contains("× 429 over-quota") && !hourly.contains("disagrees"), "{hourly}");
+    assert!(hasty.contains("of the replayed requests: shop 100% (logged: 0%)"), "{hasty}");
 }
 
 #[test]

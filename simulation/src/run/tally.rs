@@ -31,7 +31,8 @@ pub struct Tally {
 pub struct Unserved {
     pub cause: Cause,
     pub count: u64,
-    pub routes: BTreeSet<String>,
+    /// How many of them each route has.
+    pub routes: BTreeMap<String, u64>,
     /// The quotas that the responses named.
     pub quotas: BTreeSet<String>,
     /// By the second of the traffic in which they were sent, or in which their connection broke.
@@ -99,10 +100,10 @@ impl Tally {
 
 impl Unserved {
     fn of(cause: Cause, requests: &[&RequestOutcome], observations: &Observations, begun: TrueNs) -> Self {
-        let mut routes = BTreeSet::new();
+        let mut routes: BTreeMap<String, u64> = BTreeMap::new();
         let mut per_second: BTreeMap<u64, u64> = BTreeMap::new();
         for request in requests.iter().filter(|it| it.result.as_ref().err() == Some(&cause)) {
-            routes.insert(request.target.route.clone());
+            *routes.entry(request.target.route.clone()).or_default() += 1;
             let at = if cause == Cause::ConnectionFailed { request.ended } else { request.sent };
             *per_second.entry(at.saturating_sub(begun) / MS_NS / 1_000).or_default() += 1;
         }

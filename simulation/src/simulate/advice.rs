@@ -16,7 +16,7 @@ pub fn for_requests(unserved: &Unserved, plan: &Plan) -> String {
     let is_undecided =
         matches!(&unserved.cause, Cause::Gateway { problem, .. } if problem == "quota-undecided");
     if is_undecided && quotas.is_empty() {
-        let routes = unserved.routes.iter().filter_map(|name| revision.route(name));
+        let routes = unserved.routes.keys().filter_map(|name| revision.route(name));
         quotas.extend(routes.flat_map(|route| &route.charges).map(|charge| charge.quota.as_str()));
     }
 

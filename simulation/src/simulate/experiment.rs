@@ -11,7 +11,7 @@ use super::demand::Demand;
 use super::inputs::Inputs;
 use super::outages::{self, AFTERMATH_MS, Outage};
 use super::routing::NO_ROUTE;
-use super::traffic::{self, ANONYMOUS, Flow, Traffic};
+use super::traffic::{self, ANONYMOUS, Flow, LoggedFailures, Traffic};
 use super::whole_log::expectations::LogOutcome;
 use super::whole_log::report::LogReport;
 use super::whole_log::{WholeLog, expectations};
@@ -42,8 +42,8 @@ pub struct Experiment {
     /// What the whole traffic charges under the last configuration.
     pub demand: Demand,
     pub whole_log: Option<LogReport>,
-    /// For each route of the first case, the share of its requests that the log shows as served.
-    pub logged_served: BTreeMap<String, f64>,
+    /// For each route of the first case, the shares of its requests that the log shows as failed.
+    pub logged_failures: BTreeMap<String, LoggedFailures>,
 }
 
 /// A plan that is run with several seeds.
@@ -111,10 +111,10 @@ impl Experiment {
             cases,
             demand: Demand::default(),
             whole_log: None,
-            logged_served: BTreeMap::new(),
+            logged_failures: BTreeMap::new(),
         };
         if inputs.whole_log.is_some() {
-            experiment.logged_served = logged_served(&flows);
+            experiment.logged_failures = logged_failures(&flows);
         }
         if arguments.changed.is_some() {
             experiment.add_change(&mut inputs, &flows)?;
@@ -204,7 +204,7 @@ impl Experiment {
         if !undercharged.is_empty() {
             let names = text::some_of(undercharged);
             untested.push(format!(
-                "Not tested, because the simulated cluster charges at most their lowest cost: {names}"
+                "Not tested, because the simulated cluster does not charge them in full: {names}"
             ));
         }
         for Outage { title, faults } in outages {
@@ -265,14 +265,19 @@ impl Experiment {
     }
 }
 
-fn logged_served(flows: &[Flow]) -> BTreeMap<String, f64> {
-    let mut routes: BTreeMap<&str, [f64; 2]> = BTreeMap::new();
+fn logged_failures(flows: &[Flow]) -> BTreeMap<String, LoggedFailures> {
+    let mut routes: BTreeMap<&str, [f64; 3]> = BTreeMap::new();
     for flow in flows {
-        let [served, requests] = routes.entry(&flow.destinations[0].route).or_default();
-        *served += flow.logged_served * flow.requests() as f64;
+        let [min, max, requests] = routes.entry(&flow.destinations[0].route).or_default();
+        *min += flow.logged_failures.min * flow.requests() as f64;
+        *max += flow.logged_failures.max * flow.requests() as f64;
         *requests += flow.requests() as f64;
     }
-    routes.into_iter().map(|(name, [served, requests])| (name.to_owned(), served / requests)).collect()
+
+    let shares = routes.into_iter().map(|(name, [min, max, requests])| {
+        (name.to_owned(), LoggedFailures { min: min / requests, max: max / requests })
+    });
+    shares.collect()
 }
 
 /// The substitutions, and the state of a real cluster that the simulator does not know.

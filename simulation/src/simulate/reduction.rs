@@ -152,7 +152,7 @@ mod tests {
                 ..template.clone()
             },
             destinations: vec![Destination { route: route.to_owned(), ..Destination::default() }],
-            logged_served: 1.0,
+            logged_failures: Default::default(),
         };
         let mut flows = Vec::from_iter((0..200).map(|number| client(&format!("small-{number}"), "shop", 10)));
         flows.extend([client("huge", "shop", 5_000), client("rare", "exports", 10)]);

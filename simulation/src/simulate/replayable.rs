@@ -2,7 +2,8 @@
 //!
 //! Simulated clients do not send the logged paths, so expressions cannot be evaluated there. The whole log has
 //! already decided which requests they reject. The cluster must not reject others, so a charge with
-//! expressions has the lowest cost of any logged request, or is left out.
+//! expressions has the lowest cost of any logged request, or is left out. So is one whose key the
+//! simulated clients do not have, such as a header.
 
 use std::collections::BTreeSet;
 
@@ -34,9 +35,11 @@ impl Replayable {
         for route in &mut configuration.routes {
             route.require.clear();
             for charge in std::mem::take(&mut route.charges) {
-                let fixed = fixed_charge(written, route, &charge, usage);
+                let [real, simulated] = [written, &revision.document]
+                    .map(|it| it.quota(charge.quota.as_str()).map(|quota| &quota.key));
+                let fixed = fixed_charge(written, route, &charge, usage).filter(|_| real == simulated);
                 let costs = usage.costs.get(&(route.name.to_string(), charge.quota.to_string()));
-                if costs.is_some_and(|costs| fixed.is_none() || costs.start() != costs.end()) {
+                if real != simulated || costs.is_some_and(|it| fixed.is_none() || it.start() != it.end()) {
                     undercharged.insert(charge.quota.to_string());
                 }
                 route.charges.extend(fixed);
@@ -44,6 +47,11 @@ impl Replayable {
         }
         for quota in configuration.quotas.iter_mut().filter(|it| usage.credits.contains(it.name.as_str())) {
             quota.limit = AMPLE_CREDIT.into();
+            quota.overflow_after = None;
+        }
+        let of_plans = configuration.plans.iter_mut().map(|plan| &mut plan.limits);
+        for limits in of_plans.chain(configuration.tenants.iter_mut().map(|tenant| &mut tenant.limits)) {
+            limits.retain(|name, _| !usage.credits.contains(name.as_str()));
         }
         if configuration == *written {
             return Ok(Self { revision: revision.clone(), undercharged });

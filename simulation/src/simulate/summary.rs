@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use message::rejection::ProblemType;
 use serde::Serialize;
 
 use super::experiment::{Case, Experiment};
-use super::traffic::ANONYMOUS;
+use super::traffic::{ANONYMOUS, LoggedFailures};
 use super::whole_log::report::LogReport;
 use super::{advice, long_outage};
 use crate::history::outcomes::Cause;
@@ -18,7 +19,7 @@ use crate::text;
 
 /// Failures that are no further apart belong to one period.
 const GAP_S_MAX: u64 = 5;
-/// Without faults, a route may serve this share of its requests, and this many, more or fewer than in the log.
+/// Without faults, this share of a route's requests, and this many, may fail more or less often than in the log.
 const TOLERANCE_SHARE: f64 = 0.03;
 const TOLERANCE_REQUESTS: f64 = 2.0;
 
@@ -94,8 +95,7 @@ impl<'r> Summary<'r> {
         let mut cases = Vec::from_iter(cases);
 
         let whole_log = experiment.whole_log.as_ref();
-        let mut disagreements = whole_log.map_or_default(|log| log.disagreements.clone());
-        disagreements.extend(replay_disagreement(&cases[0], &experiment.logged_served));
+        let disagreements = disagreements(experiment, &runs[0][0]);
         if !disagreements.is_empty() {
             for case in &mut cases[1..] {
                 case.untested
@@ -106,24 +106,38 @@ impl<'r> Summary<'r> {
     }
 }
 
-/// Names the routes on which the run without faults serves another share than the log shows.
-fn replay_disagreement(first: &CaseSummary<'_>, logged_served: &BTreeMap<String, f64>) -> Option<String> {
-    if first.violation.is_some() {
-        return None;
+/// Where the first configuration differs from the logged statuses. `first` is its run without faults.
+pub fn disagreements(experiment: &Experiment, first: &Run) -> Vec<String> {
+    let mut sentences = experiment.whole_log.as_ref().map_or_default(|log| log.disagreements.clone());
+    if violation(first).is_none() {
+        sentences.extend(replay_disagreement(&first.tally, &experiment.logged_failures));
     }
+    sentences
+}
+
+/// Names the routes on which timeouts and concurrency limits fail another share than the log shows.
+///
+/// The whole log compares the other limits. The cluster cannot, because it starts with full buckets, and may
+/// reduce or repeat the traffic.
+fn replay_disagreement(tally: &Tally, logged: &BTreeMap<String, LoggedFailures>) -> Option<String> {
+    let without_slot = tally.unserved.iter().find(|unserved| {
+        matches!(&unserved.cause, Cause::Gateway { problem, .. } if problem == ProblemType::ConcurrencyExceeded.slug())
+    });
 
     let mut routes = Vec::new();
-    for Row { name, responses, .. } in &first.routes {
-        let Some(logged) = logged_served.get(*name) else { continue };
+    for (name, responses) in &tally.routes {
+        let Some(logged) = logged.get(name) else { continue };
         let requests = responses.requests as f64;
-        let served = responses.served as f64;
-        if (served - logged * requests).abs() > TOLERANCE_REQUESTS + TOLERANCE_SHARE * requests {
-            routes.push(format!("{name} {:.0}% (logged: {:.0}%)", 100.0 * served / requests, 100.0 * logged));
+        let without_slot = without_slot.and_then(|it| it.routes.get(name).copied()).unwrap_or(0);
+        let share = (responses.failed + responses.lost + without_slot) as f64 / requests;
+        let closest = share.max(logged.min).min(logged.max);
+        if (share - closest).abs() > TOLERANCE_REQUESTS / requests + TOLERANCE_SHARE {
+            routes.push(format!("{name} {:.0}% (logged: {:.0}%)", 100.0 * share, 100.0 * closest));
         }
     }
     (!routes.is_empty()).then(|| {
         format!(
-            "In the simulated cluster, it serves another share of the replayed requests: {}",
+            "Its timeouts and concurrency limits fail another share of the replayed requests: {}",
             text::some_of(routes)
         )
     })

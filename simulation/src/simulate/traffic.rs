@@ -30,8 +30,17 @@ pub struct Flow {
     pub client: ClientPlan,
     /// One for each configuration.
     pub destinations: Vec<Destination>,
-    /// The share of its requests for which the log has no 429 and no timeout of the gateway.
-    pub logged_served: f64,
+    /// Per request.
+    pub logged_failures: LoggedFailures,
+}
+
+/// What the log shows of timeouts and full concurrency limits, which only the simulated cluster evaluates.
+#[derive(Clone, Copy, Default)]
+pub struct LoggedFailures {
+    /// The requests that the gateway has timed out.
+    pub min: f64,
+    /// Also those whose line does not rule out such a failure.
+    pub max: f64,
 }
 
 /// What is not known about some of the requests.
@@ -58,7 +67,7 @@ impl Flow {
                 None => router.example(&to.route, &to.method, to.model.as_ref())?.method,
             };
         }
-        Ok(Self { client, destinations, logged_served: 1.0 })
+        Ok(Self { client, destinations, logged_failures: LoggedFailures::default() })
     }
 
     /// How many requests it has before they repeat.

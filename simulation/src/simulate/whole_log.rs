@@ -65,7 +65,7 @@ pub struct Usage {
     pub demand: Demand,
     /// What the charges with expressions have cost.
     pub costs: Costs,
-    /// The quotas with `period: never` of which the log shows grants.
+    /// The quotas of which the log shows grants.
     pub credits: BTreeSet<String>,
 }
 
@@ -81,7 +81,7 @@ impl WholeLog {
         observer: &mut Observer<'_>,
         notes: &mut Vec<String>,
     ) -> Result<(Self, Vec<Usage>), LogError> {
-        let opening = Opening::infer(log, &routers[0])?;
+        let opening = Opening::infer(log, &routers[0], has_all_tenants)?;
         let admission =
             |(index, router)| Admission::new(index, router, &routers[0], &opening, log, has_all_tenants);
         let mut admissions = Vec::from_iter(routers.iter().enumerate().map(admission));
@@ -105,7 +105,7 @@ impl WholeLog {
                 decisions.push(admission.decide(&request, baseline));
             }
 
-            agreement.add(&request, &decisions, &routers[0]);
+            agreement.add(&request, &decisions, &routers[0], admissions[0].may_explain_rejection());
             if request.is_valid {
                 tally.add(&request, &decisions);
                 harm.add(&request, &decisions);

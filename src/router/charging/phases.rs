@@ -5,7 +5,7 @@
 //! the customers who share it.
 
 use config::quota::{KeyPart, Quota};
-use config::route::Route;
+use config::route::{Access, Route};
 
 /// The gateway fills these with the client's address.
 const ADDRESS_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
@@ -13,7 +13,15 @@ const ADDRESS_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"]
 /// Whether requests to `route` may spend tokens of `quota` before they are authenticated. The key, the cost
 /// and the condition must be known by then too.
 pub fn is_open_to_strangers(route: &Route, quota: &Quota) -> bool {
-    !authenticates(route) || counts_by_address(quota)
+    (!authenticates(route) || counts_by_address(quota)) && !validates_first(route)
+}
+
+/// Without an authentication step to protect, every quota can wait until the request is validated.
+pub(crate) fn validates_first(route: &Route) -> bool {
+    route.contract.is_some()
+        && route.access == Access::Public
+        && route.forward_auth.is_none()
+        && route.require.is_empty()
 }
 
 fn authenticates(route: &Route) -> bool {

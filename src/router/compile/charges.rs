@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use config::ids::QuotaName;
 use config::quota::Quota;
-use config::route::{Access, Charge, Route};
+use config::route::{Charge, Route};
 use quota::QuotaRule;
 use quota::accounts::AccountRule;
 use state::key::limit_id;
 
 use super::Compiler;
 use crate::charging::charges::{ChargePhase, ChargeRule, CostRule};
-use crate::charging::phases::is_open_to_strangers;
+use crate::charging::phases::{is_open_to_strangers, validates_first};
 use crate::charging::quota_key::QuotaKey;
 use crate::error::RouteError;
 use crate::policy::decision_headers::DecisionHeaders;
@@ -50,9 +50,8 @@ impl Compiler<'_> {
             match self.rules.get(&limit_id(quota)) {
                 Some(bucket) => {
                     let bucket = ChargeRule { quota: Arc::clone(bucket), cost, key };
-                    let is_first = is_open_to_strangers(route, quota)
-                        && !needs_authentication(&bucket, expressions)
-                        && !validates_first(route);
+                    let is_first =
+                        is_open_to_strangers(route, quota) && !needs_authentication(&bucket, expressions);
                     early.extend(is_first.then_some(&charge.quota));
                     all.add_bucket(quota.mode, bucket);
                 }
@@ -96,12 +95,4 @@ fn needs_authentication(bucket: &ChargeRule<QuotaRule>, expressions: Option<&Rou
     !bucket.key.is_pre_auth()
         || bucket.cost.is_late()
         || expressions.is_some_and(|expressions| expressions.delays(&bucket.quota.name))
-}
-
-/// Without an authentication step to protect, every quota can wait until the request is validated.
-fn validates_first(route: &Route) -> bool {
-    route.contract.is_some()
-        && route.access == Access::Public
-        && route.forward_auth.is_none()
-        && route.require.is_empty()
 }

@@ -8,7 +8,7 @@ use config::action::{Action, SplitBy};
 use config::quota::KeyPart;
 use message::rejection::ProblemType;
 
-use super::{Flow, Traffic, Unknown, client};
+use super::{Flow, LoggedFailures, Traffic, Unknown, client};
 use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponseTime};
 use crate::simulate::access_log::{AccessLog, Entry, Format, show_time};
 use crate::simulate::routing::{Destination, LeftOut, NO_ROUTE, Router};
@@ -28,8 +28,9 @@ const NAMED_CALLERS_MAX: usize = 1_000;
 struct Arrival {
     at_ms: u64,
     response_time: Option<ResponseTime>,
-    /// See [`Flow::logged_served`].
-    is_served: bool,
+    /// See [`LoggedFailures`].
+    has_timed_out: bool,
+    may_have_failed: bool,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -114,7 +115,12 @@ impl Collector {
         self.flows.entry(key).or_default().push(Arrival {
             at_ms: entry.arrived_ms.abs_diff(self.minute_ms.start),
             response_time: entry.response_time,
-            is_served: !entry.is_over_limit() && !entry.has_problem(ProblemType::UpstreamSlow),
+            has_timed_out: entry.has_problem(ProblemType::UpstreamSlow),
+            // In the log of ingress-nginx, a long download looks like a slow response.
+            may_have_failed: entry.is_over_limit()
+                || entry.status >= 499
+                || entry.has_problem(ProblemType::UpstreamSlow)
+                || entry.format == Format::IngressNginx,
         });
         Ok(())
     }
@@ -209,9 +215,13 @@ impl Collector {
                 ..client(key.tenant, key.has_credentials, replay)
             };
             let route = key.destinations[key.destinations.len() - 1].route.clone();
-            let served = requests.iter().filter(|request| request.is_served).count();
+            let share = |is_counted: fn(&Arrival) -> bool| {
+                requests.iter().filter(|request| is_counted(request)).count() as f64 / requests.len() as f64
+            };
+            let logged_failures =
+                LoggedFailures { min: share(|it| it.has_timed_out), max: share(|it| it.may_have_failed) };
             match Flow::new(caller, key.destinations, routers) {
-                Ok(flow) => flows.push(Flow { logged_served: served as f64 / requests.len() as f64, ..flow }),
+                Ok(flow) => flows.push(Flow { logged_failures, ..flow }),
                 Err(why) => self.leave_out(why, route, requests.len()),
             }
         }

@@ -94,6 +94,7 @@ pub(super) struct Admission<'r> {
     policies: BTreeMap<(&'r str, Option<&'r str>), Rc<Policy<'r>>>,
     ledger: Ledger<'r>,
     costs: Costs,
+    may_explain_rejection: bool,
 }
 
 /// One request on its way through the steps.
@@ -126,11 +127,13 @@ impl<'r> Admission<'r> {
             policies: BTreeMap::new(),
             ledger,
             costs: Costs::new(),
+            may_explain_rejection: false,
         }
     }
 
     /// Requests must come in order of arrival.
     pub(super) fn decide(&mut self, request: &LoggedRequest<'_>, baseline: Baseline<'_>) -> Decision {
+        self.may_explain_rejection = false;
         if let Some(rejection) = request.destinations[self.index].rejection.clone() {
             return Decision::Rejected(Reason { rejection, setting: None, source: Source::Policy });
         }
@@ -147,6 +150,11 @@ impl<'r> Admission<'r> {
             Err(reason) => Decision::Rejected(reason),
             Ok(()) => passage.gap.map_or(Decision::Admitted, Decision::Unknown),
         }
+    }
+
+    /// Whether usage from before the log can explain a logged 429 of the request that was decided last.
+    pub(super) fn may_explain_rejection(&self) -> bool {
+        self.may_explain_rejection
     }
 
     fn policy(&mut self, request: &LoggedRequest<'_>) -> Rc<Policy<'r>> {
@@ -292,6 +300,7 @@ impl<'r> Admission<'r> {
             passage.reject_as_logged()?;
         }
         self.ledger.spend(&debits, entry.arrived_ms);
+        self.may_explain_rejection |= self.ledger.compare_with_log(&debits, entry);
 
         for (debit, charge) in debits.iter().zip(charges).filter(|(_, charge)| !charge.is_unchanged) {
             if self.opening.may_hide_usage(

@@ -12,6 +12,7 @@ use message::rejection::ProblemType;
 use super::admission::Decision;
 use super::harm::OTHERS;
 use super::request::LoggedRequest;
+use crate::simulate::access_log::{Entry, Format};
 use crate::simulate::routing::Router;
 use crate::text;
 
@@ -42,11 +43,27 @@ struct Mismatch {
 #[derive(Default)]
 struct Limited {
     logged: u64,
+    /// The logged ones that the first configuration does not give, but may have another cause.
+    uncertain: u64,
     predicted: u64,
 }
 
+impl Limited {
+    /// How far the prediction is outside of what the log allows.
+    fn difference(&self) -> u64 {
+        self.predicted.abs_diff(self.predicted.clamp(self.logged - self.uncertain, self.logged))
+    }
+}
+
 impl Agreement {
-    pub(super) fn add(&mut self, request: &LoggedRequest<'_>, decisions: &[Decision], first: &Router<'_>) {
+    /// `has_earlier_usage`: whether usage from before the log can explain a 429 of the request.
+    pub(super) fn add(
+        &mut self,
+        request: &LoggedRequest<'_>,
+        decisions: &[Decision],
+        first: &Router<'_>,
+        has_earlier_usage: bool,
+    ) {
         let entry = request.entry;
         let name = &request.destinations[0].route;
         let route = first.route(name);
@@ -61,7 +78,12 @@ impl Agreement {
             if self.limited.len() >= CALLERS_MAX && !self.limited.contains_key(&caller) {
                 OTHERS.clone_into(&mut caller);
             }
+            let is_undecided =
+                matches!(decision, Decision::Unknown(_)) && route.is_some_and(|it| !it.charges.is_empty());
+            let is_uncertain = has_earlier_usage || is_undecided || may_have_other_cause(entry);
+
             let limited = self.limited.entry(caller).or_default();
+            limited.uncertain += u64::from(!is_predicted && is_uncertain);
             limited.logged += u64::from(entry.is_over_limit());
             limited.predicted += u64::from(is_predicted);
             return;
@@ -88,7 +110,7 @@ impl Agreement {
 
     /// The number of valid requests whose result is in doubt.
     pub(super) fn doubtful(&self) -> u64 {
-        self.hidden + self.differing_callers().map(|(_, it)| it.logged.abs_diff(it.predicted)).sum::<u64>()
+        self.hidden + self.differing_callers().map(|(_, it)| it.difference()).sum::<u64>()
     }
 
     /// One sentence for each kind of disagreement.
@@ -105,7 +127,7 @@ impl Agreement {
         }
 
         let mut callers = Vec::from_iter(self.differing_callers());
-        callers.sort_by_key(|(_, it)| std::cmp::Reverse(it.logged.abs_diff(it.predicted)));
+        callers.sort_by_key(|(_, it)| std::cmp::Reverse(it.difference()));
         if !callers.is_empty() {
             let counts =
                 callers.iter().map(|(name, it)| format!("{name} {} (logged: {})", it.predicted, it.logged));
@@ -116,9 +138,9 @@ impl Agreement {
     }
 
     fn differing_callers(&self) -> impl Iterator<Item = (&String, &Limited)> {
-        self.limited.iter().filter(|(_, it)| {
-            it.logged.abs_diff(it.predicted) > LIMITED_TOLERANCE + it.logged.max(it.predicted) / 10
-        })
+        self.limited
+            .iter()
+            .filter(|(_, it)| it.difference() > LIMITED_TOLERANCE + it.logged.max(it.predicted) / 10)
     }
 
     pub(super) fn bound_note(&self) -> Option<String> {
@@ -129,6 +151,16 @@ impl Agreement {
     }
 }
 
+/// Whether a logged 429 may come from something other than a limit or a rule, such as an auth service.
+fn may_have_other_cause(entry: &Entry) -> bool {
+    use ProblemType::{ConcurrencyExceeded, OverQuota, QuotaExhausted, RuleNotMet};
+
+    let simulated = [OverQuota, QuotaExhausted, ConcurrencyExceeded, RuleNotMet];
+    // This format does not show whether the proxy or an upstream has responded.
+    entry.format == Format::Combined
+        || (entry.reason.is_some() && !simulated.into_iter().any(|problem| entry.has_problem(problem)))
+}
+
 fn counts_by_address(route: &Route, router: &Router<'_>) -> bool {
     let mut quotas = route.charges.iter().filter_map(|it| router.revision.written.quota(it.quota.as_str()));
     quotas.any(|quota| quota.key.contains(&KeyPart::Address))
@@ -137,7 +169,8 @@ fn counts_by_address(route: &Route, router: &Router<'_>) -> bool {
 /// A token may have neither a tenant nor a client, but an API key always has a name.
 fn was_served_without_key(request: &LoggedRequest<'_>, route: &Route) -> bool {
     let needs_key = route.access.credentials().is_some_and(|it| it.issuers.is_empty() && !it.optional);
-    needs_key && request.lacks_caller() && request.entry.status < 400
+    // A published contract needs no key, and is served before admission.
+    needs_key && request.lacks_caller() && request.entry.is_admitted && request.entry.status < 400
 }
 
 /// Whether the gateway has rejected a request for something that its line shows.

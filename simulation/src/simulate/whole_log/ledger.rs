@@ -6,6 +6,7 @@ use std::ops::Range;
 use config::amount::Amount;
 use config::period::{Period, PeriodKind};
 use config::quota::{Limit, Quota};
+use message::rejection::ProblemType;
 use state::perfect_bucket::PerfectBucket;
 
 use super::opening::{Balance, Opening};
@@ -13,13 +14,15 @@ use super::request::Gap;
 use crate::machine::clock::MS_NS;
 use crate::revision::Revision;
 use crate::revision::bucket::Bucket;
-use crate::simulate::access_log::AccessLog;
+use crate::simulate::access_log::{AccessLog, Entry};
 use crate::simulate::demand::Demand;
 
 /// Keys whose bucket is not full, or whose period has not ended.
 pub(super) const KEYS_MAX: usize = 100_000;
 /// A full table is searched for idle keys again after this many new keys.
 const MISSES_PER_SWEEP: usize = KEYS_MAX / 10;
+/// The share of its refill that a cluster admits for a key that is over its limit.
+const SPENT_SHARE_MIN: f64 = 0.9;
 
 /// What one request costs in one quota. Amounts are scaled.
 pub(super) struct Debit<'r> {
@@ -51,6 +54,8 @@ struct KeyState {
     allowance: Allowance,
     demand: u64,
     peak_demand: u64,
+    /// The cost of the requests that both this ledger and the log have admitted.
+    served: u64,
 }
 
 enum Allowance {
@@ -108,6 +113,36 @@ impl<'r> Ledger<'r> {
         }
     }
 
+    /// Compares debits that fit with their logged status. Returns whether the log has a 429 that usage from
+    /// before its first line can explain.
+    pub(super) fn compare_with_log(&mut self, debits: &[Debit<'r>], entry: &Entry) -> bool {
+        let start_ms = self.span_ms.start;
+        let elapsed_ns = nanoseconds(entry.arrived_ms - start_ms) as f64;
+        let mut is_explained = false;
+        for debit in debits {
+            let Some(key) = self.keys.get_mut(&debit.bucket) else { continue };
+            if !entry.is_over_limit() {
+                key.served = key.served.saturating_add(debit.cost);
+                continue;
+            }
+
+            is_explained |= match &key.allowance {
+                Allowance::Unlimited => false,
+                // Even a bucket that began empty has tokens unless its refill has been spent.
+                Allowance::Tokens { limit, .. } => {
+                    let refill = limit.tokens as f64 * elapsed_ns / limit.per_ns as f64;
+                    entry.has_problem(ProblemType::OverQuota)
+                        && key.served.saturating_add(debit.reservation) as f64 >= SPENT_SHARE_MIN * refill
+                }
+                Allowance::Account { period, .. } => {
+                    entry.has_problem(ProblemType::QuotaExhausted)
+                        && i64::from(period.start) * 60_000 < start_ms
+                }
+            };
+        }
+        is_explained
+    }
+
     fn fits(&mut self, debit: &Debit<'r>, at_ms: i64) -> Result<bool, Gap> {
         let at_ns = nanoseconds(at_ms);
         let mut payer = debit.quota;
@@ -139,7 +174,7 @@ impl<'r> Ledger<'r> {
         let is_current = self.keys.get(bucket).is_some_and(|key| !key.allowance.has_ended(at_ms));
         if !is_current {
             let allowance = self.new_allowance(quota, bucket, at_ms);
-            let unused = KeyState { allowance: Allowance::Unlimited, demand: 0, peak_demand: 0 };
+            let unused = KeyState { allowance: Allowance::Unlimited, demand: 0, peak_demand: 0, served: 0 };
             self.keys.entry(bucket.clone()).or_insert(unused).allowance = allowance;
         }
         &mut self.keys.get_mut(bucket).expect("it was just added").allowance
@@ -280,7 +315,7 @@ routes: [{name: a, match: {path: /}, respond: {status: 200}, access: public, quo
         std::fs::write(&file, "::1 - - [05/Jan/2027:12:00:01 +0000] \"GET / HTTP/1.1\" 200 5\n")
             .expect("room");
         let log = AccessLog::read(&[file.path().to_owned()], &mut Vec::new()).expect("a log");
-        let opening = Opening::infer(&log, &Router::new(&revision)).expect("a log");
+        let opening = Opening::infer(&log, &Router::new(&revision), false).expect("a log");
         let mut ledger = Ledger { keys_max: 10, ..Ledger::new(&revision, &opening, &log) };
         let mut charge = |address: i64, at_s: i64| {
             let bucket =

@@ -3,6 +3,8 @@
 //! A tenant has 1,000 per month. The log bills 300 requests to that quota, and later ones to its `overflow`.
 //! So the tenant had used 700 before, and its credit covered at least those later requests. A 429
 //! `quota-exhausted` shows the same. Without such a line, a key starts unused.
+//!
+//! A bill above the limit shows a grant, in any period of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +23,22 @@ use crate::simulate::routing::Router;
 pub(super) struct Opening<'r> {
     first: &'r Revision,
     start_ms: i64,
+    /// Without `--tenants`, a bill above the limit more likely means that the tenant's plan is missing.
+    has_all_tenants: bool,
+    /// In the period in which the log begins.
     keys: BTreeMap<Bucket, Evidence>,
+    /// By the key and the start of a later period. Such a period starts unused, so only its grants matter.
+    later: BTreeMap<(Bucket, u32), Evidence>,
     is_full: bool,
 }
 
-/// What the lines show of one key, in the period in which the log begins. Amounts are scaled.
+/// What the lines show of one key in one period. Amounts are scaled.
 struct Evidence {
     period: Period,
     limit: Option<u64>,
     billed: u64,
     is_exhausted: bool,
+    may_have_grants: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -43,11 +51,17 @@ pub(super) struct Balance {
 
 impl<'r> Opening<'r> {
     /// `first` is the configuration under which the log was written.
-    pub(super) fn infer(log: &AccessLog, first: &Router<'r>) -> Result<Self, LogError> {
+    pub(super) fn infer(
+        log: &AccessLog,
+        first: &Router<'r>,
+        has_all_tenants: bool,
+    ) -> Result<Self, LogError> {
         let mut opening = Self {
             first: first.revision,
             start_ms: log.span_ms.start,
+            has_all_tenants,
             keys: BTreeMap::new(),
+            later: BTreeMap::new(),
             is_full: false,
         };
         if log.has_usage && first.revision.written.quotas.iter().any(Quota::records_usage) {
@@ -95,7 +109,7 @@ impl<'r> Opening<'r> {
         }
     }
 
-    /// `None` if the entry belongs to a later period, which starts unused.
+    /// `None` if nothing can be inferred for the entry's key and period.
     fn evidence(
         &mut self,
         entry: &Entry,
@@ -107,29 +121,34 @@ impl<'r> Opening<'r> {
             return None;
         }
         let bucket = caller.bucket(entry, &self.first.written, route, quota, &[]).ok()?;
-        if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(&bucket) {
-            self.is_full = true;
-            return None;
-        }
+        let period = period_at(self.first, quota, &bucket, entry.arrived_ms.max(self.start_ms));
+        // The simulated cluster finds the limit of a minute on its own, without grants.
+        let may_have_grants =
+            period.kind == PeriodKind::Never || (self.has_all_tenants && period.kind != PeriodKind::Minute);
+        let limit = amount_limit(self.first, quota, &bucket);
+        let unused = Evidence { period, limit, billed: 0, is_exhausted: false, may_have_grants };
 
-        let evidence = self.keys.entry(bucket).or_insert_with_key(|bucket| Evidence {
-            period: period_at(self.first, quota, bucket, self.start_ms),
-            limit: amount_limit(self.first, quota, bucket),
-            billed: 0,
-            is_exhausted: false,
-        });
-        (entry.arrived_ms < i64::from(evidence.period.end) * 60_000).then_some(evidence)
+        let evidence = if i64::from(period.start) * 60_000 <= self.start_ms {
+            insert_bounded(&mut self.keys, bucket, unused)
+        } else if may_have_grants {
+            insert_bounded(&mut self.later, (bucket, period.start), unused)
+        } else {
+            return None;
+        };
+        self.is_full |= evidence.is_none();
+        evidence
     }
 
     /// The balance with which a key of any configuration begins a period.
     pub(super) fn balance(&self, quota: &Quota, bucket: &Bucket, period: Period) -> Balance {
-        let evidence = self
-            .predecessor(quota)
-            .and_then(|old| self.keys.get(&Bucket { quota: old.name.to_string(), key: bucket.key.clone() }));
-        match evidence {
-            Some(evidence) if period.start < evidence.period.end => evidence.balance(),
-            _ => Balance::default(),
+        let Some(old) = self.predecessor(quota) else { return Balance::default() };
+        let bucket = Bucket { quota: old.name.to_string(), key: bucket.key.clone() };
+        if let Some(evidence) = self.keys.get(&bucket).filter(|evidence| period.start < evidence.period.end) {
+            return evidence.balance();
         }
+
+        let later = self.later.get(&(bucket, period.start)).map(Evidence::balance);
+        later.filter(|balance| balance.used < 0).unwrap_or_default()
     }
 
     /// Whether a debit of `revision` may not fit, because of usage that fitted before the change and that the
@@ -176,7 +195,8 @@ impl<'r> Opening<'r> {
 
     /// The names of the quotas of a configuration in which some key has grants.
     pub(super) fn credits(&self, revision: &Revision) -> BTreeSet<String> {
-        let granted = self.keys.iter().filter(|(_, evidence)| evidence.balance().used < 0);
+        let later = self.later.iter().map(|((bucket, _), evidence)| (bucket, evidence));
+        let granted = self.keys.iter().chain(later).filter(|(_, evidence)| evidence.balance().used < 0);
         let granted = BTreeSet::from_iter(granted.map(|(bucket, _)| bucket.quota.as_str()));
         let has_grants =
             |quota: &&Quota| self.predecessor(quota).is_some_and(|old| granted.contains(old.name.as_str()));
@@ -189,13 +209,24 @@ impl<'r> Opening<'r> {
     }
 }
 
+/// The evidence under `key`, which is `unused` if the key is new. `None` if the table has no room for it.
+fn insert_bounded<K: Ord>(
+    table: &mut BTreeMap<K, Evidence>,
+    key: K,
+    unused: Evidence,
+) -> Option<&mut Evidence> {
+    if table.len() >= KEYS_MAX && !table.contains_key(&key) {
+        return None;
+    }
+    Some(table.entry(key).or_insert(unused))
+}
+
 impl Evidence {
     fn balance(&self) -> Balance {
         let Some(limit) = self.limit else { return Balance::default() };
         let unbilled = i128::from(limit) - i128::from(self.billed);
 
-        // Elsewhere, a bill above the limit more likely means that the tenant's plan is missing.
-        if self.period.kind == PeriodKind::Never && unbilled < 0 {
+        if self.may_have_grants && unbilled < 0 {
             return Balance { used: unbilled, may_have_more: !self.is_exhausted };
         }
         Balance { used: if self.is_exhausted { unbilled.max(0) } else { 0 }, may_have_more: false }

@@ -292,6 +292,61 @@ fn a_first_configuration_that_did_not_write_the_log_is_reported() {
 }
 
 #[test]
+fn a_grant_in_any_period_is_no_disagreement_once_all_plans_are_known() {
+    let configuration = shop("hourly: {key: tenant, limit: 1, period: hour}", "quotas: [hourly]")
+        + "plans: {basic: {limits: {hourly: 5}}}";
+    let log = burst(0, 20, &billed("hourly", "1")) + &burst(HOUR_MS, 15, &billed("hourly", "1"));
+    let options = [("traffic", log.as_str()), ("tenants", "tenants: {acme: {plan: basic}}")];
+
+    let experiment = prepare_files(&[&configuration], &options);
+
+    let replayed = &experiment.cases[0].plan.setup.gateway[0];
+    assert_eq!(replayed.limit_value("hourly", "acme").expect("a quota").to_string(), "100000000");
+    assert_eq!(experiment.whole_log.expect("it has a log").disagreements, [""; 0]);
+    assert_eq!(report(&[&configuration], &log).disagreements.len(), 1);
+}
+
+#[test]
+fn a_429_that_the_log_cannot_attribute_is_no_disagreement() {
+    let hourly = shop("rate: {key: tenant, limit: 1000/h}", "quotas: [rate]");
+    let two_periods = shop(
+        "day: {key: tenant, limit: 500, period: day}, month: {key: tenant, limit: 9000, period: month}",
+        "quotas: [day, month]",
+    );
+    let over_quota = rejected(429, "over-quota");
+
+    for (configuration, log, is_reported) in [
+        // The bucket may have been empty when the log began, but not after an idle hour.
+        (&hourly, burst(0, 15, &over_quota), false),
+        (&hourly, burst(0, 1, &json!({})) + &burst(HOUR_MS, 15, &over_quota), true),
+        (&two_periods, burst(0, 15, &rejected(429, "quota-exhausted")), false),
+        (&shop("", ""), burst(0, 15, &rejected(429, "not-permitted")), false),
+        (&shop("", ""), nginx_line("/orders", 429, "").repeat(15), false),
+    ] {
+        let found = report(&[configuration], &log).disagreements;
+
+        assert_eq!(!found.is_empty(), is_reported, "{configuration}{found:?}");
+    }
+}
+
+#[test]
+fn a_response_that_needs_no_key_is_no_disagreement() {
+    let contract = burst(0, 2, &json!({"tenant": null, "upstream_us": null}));
+
+    assert_eq!(report(&[&shop("", "")], &(noon() + &contract)).disagreements, [""; 0]);
+}
+
+#[test]
+fn the_cluster_leaves_out_a_limit_whose_key_its_clients_lack() {
+    let by_header = shop("rate: {key: [tenant, {header: x-device}], limit: 5/min}", "quotas: [rate]");
+
+    let experiment = prepare(&[&by_header], &noon());
+
+    assert!(experiment.cases[0].plan.setup.gateway[0].document.routes[0].charges.is_empty());
+    assert!(experiment.cases[1].untested[0].ends_with("in full: rate"), "{:?}", experiment.cases[1].untested);
+}
+
+#[test]
 fn a_higher_limit_harms_nobody_although_it_rejects_other_requests() {
     let before = shop("rate: {key: tenant, limit: {rate: 20/min, burst: 1}}", "quotas: [rate]");
     let log = String::from_iter((0..120).map(|second| burst(second * 1_000, 1, &json!({}))));
