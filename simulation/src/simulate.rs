@@ -46,7 +46,7 @@ pub use self::arguments::Arguments;
 use self::experiment::{Case, Experiment};
 use self::summary::Summary;
 use crate::error::{FileError, SimulatorError};
-use crate::invariant::expectations::not_injected;
+use crate::invariant::expectations::{Outcome, not_injected};
 use crate::plan::Plan;
 use crate::run::report::{Files, Report, Run, UNMET, Violation};
 use crate::run::{junit, process};
@@ -97,7 +97,10 @@ pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, Simulato
     for file in arguments.report.iter().chain(&arguments.junit) {
         std::fs::File::options().append(true).create(true).open(file).map_err(FileError::at(file))?;
     }
-    let runs = run_cases(&experiment, arguments.report.is_some())?;
+    let mut runs = run_cases(&experiment, arguments.report.is_some())?;
+    if arguments.expect.is_some() {
+        fail_if_unreliable(&mut runs[0][0], &experiment);
+    }
 
     let summary = Summary::new(&experiment, &runs);
     if let Some(file) = &arguments.report {
@@ -169,6 +172,21 @@ fn fail_if_incomplete(mut run: Run, case: &Case, baseline: Option<&Run>) -> Run 
         report.expected.extend(report.skipped.iter().map(|fault| not_injected(fault)));
     }
 
+    fail_if_unmet(report);
+    run
+}
+
+/// A met expectation proves nothing if the simulator does not reproduce the log. `first` has no faults.
+fn fail_if_unreliable(first: &mut Run, experiment: &Experiment) {
+    let disagreements = summary::disagreements(experiment, first);
+    if !disagreements.is_empty() {
+        let found = crate::text::count(disagreements.len(), "disagreement");
+        first.report.expected.push(Outcome::unmet(&"the first configuration agrees with the log", &found));
+        fail_if_unmet(&mut first.report);
+    }
+}
+
+fn fail_if_unmet(report: &mut Report) {
     if let Some(unmet) = report.expected.iter().find(|outcome| !outcome.met) {
         let how = unmet.to_string();
         report.broken.get_or_insert(Violation {
@@ -178,5 +196,4 @@ fn fail_if_incomplete(mut run: Run, case: &Case, baseline: Option<&Run>) -> Run 
             last: Vec::new(),
         });
     }
-    run
 }

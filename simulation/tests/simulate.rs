@@ -223,7 +223,7 @@ fn harm_outside_the_busiest_minute_fails_an_expectation_in_every_output() {
 }
 
 #[test]
-fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first() {
+fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first_and_fails_its_expectations() {
     let folder =
         Folder::with(&[("shop.yaml", &SHOP.replace("60/min", "2/min")), ("access.log", &log(&["acme"]))]);
 
@@ -234,6 +234,13 @@ fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first() {
         assert!(output.contains(part), "{part} is missing in {output}");
     }
     assert!(!output.contains("limits no tenant"), "{output}");
+
+    // An expectation that such a run meets proves nothing.
+    folder.write("expect.yaml", "expect: [{failed: 0}]");
+    let output =
+        folder.run("simulate shop.yaml shop.yaml --traffic access.log --nodes 1 --expect expect.yaml", 3);
+    assert!(output.contains("NOT AS EXPECTED: the first configuration agrees with the log"), "{output}");
+    assert!(!output.contains("NOT AS EXPECTED: failed"), "{output}");
 }
 
 #[test]

@@ -12,13 +12,14 @@ use super::inputs::Inputs;
 use super::outages::{self, AFTERMATH_MS, Outage};
 use super::routing::NO_ROUTE;
 use super::traffic::{self, ANONYMOUS, Flow, LoggedFailures, Traffic};
-use super::whole_log::expectations::LogOutcome;
+use super::untested::Untested;
 use super::whole_log::report::LogReport;
 use super::whole_log::{WholeLog, expectations};
 use super::{Arguments, SimulateError, limit_changes, reduction, untested};
 use crate::error::{PlanError, SimulatorError};
 use crate::faults::Fault;
 use crate::invariant::expectations::Outcome;
+use crate::plan::expectation::Expectation;
 use crate::plan::{self, Plan, duration};
 use crate::revision::Revision;
 use crate::revision::costs::CostSources;
@@ -116,27 +117,29 @@ impl Experiment {
         if inputs.whole_log.is_some() {
             experiment.logged_failures = logged_failures(&flows);
         }
-        if arguments.changed.is_some() {
-            experiment.add_change(&mut inputs, &flows)?;
+        let untested = if arguments.changed.is_some() {
+            experiment.add_change(&mut inputs, &flows)?
         } else {
             experiment.whole_log = inputs.whole_log.as_ref().map(LogReport::new);
-        }
+            Untested::default()
+        };
         experiment.demand = inputs.demands.pop().unwrap_or_default();
 
         experiment.add_outages(arguments, &inputs.replayables[simulated.len() - 1].undercharged)?;
         if let Some(path) = &arguments.expect {
             let of_change = if arguments.changed.is_some() { inputs.whole_log.as_ref() } else { None };
-            experiment.add_expectations(path, of_change)?;
+            let is_tested = |expectation: &Expectation| is_tested(expectation, of_change, &flows, &untested);
+            experiment.add_expectations(path, of_change, &is_tested)?;
         }
         Ok(experiment)
     }
 
     /// `flows` is the part of the traffic that is simulated.
-    fn add_change(&mut self, inputs: &mut Inputs, flows: &[Flow]) -> Result<(), SimulateError> {
+    fn add_change(&mut self, inputs: &mut Inputs, flows: &[Flow]) -> Result<Untested, SimulateError> {
         let revisions = [&inputs.revisions[0], &inputs.revisions[1]];
         let logged = inputs.whole_log.as_ref().map(|log| &log.tally.moves);
         let found = untested::find(flows, logged, &inputs.traffic.unknown, revisions);
-        let mut untested = found.sentences;
+        let mut untested = found.sentences.clone();
         let mut findings = limit_changes::describe(revisions, [&inputs.demands[0], &inputs.demands[1]]);
 
         if let Some(log) = &mut inputs.whole_log {
@@ -176,7 +179,7 @@ impl Experiment {
             case.outcomes.push(Outcome::unmet(&"every request has a route", &lost));
         }
         self.cases.push(case);
-        Ok(())
+        Ok(found)
     }
 
     /// `undercharged` has the quotas that the simulated cluster charges less than a real one.
@@ -217,7 +220,12 @@ impl Experiment {
 
     /// They apply to the outages, or else to the changed configuration. They also apply to `log`, the whole
     /// log under that configuration, and may then name callers that are not replayed.
-    fn add_expectations(&mut self, path: &Path, log: Option<&WholeLog>) -> Result<(), PlanError> {
+    fn add_expectations(
+        &mut self,
+        path: &Path,
+        log: Option<&WholeLog>,
+        is_tested: &dyn Fn(&Expectation) -> bool,
+    ) -> Result<(), PlanError> {
         let Input { name, text, .. } = Input::load(path)?;
         let last = self.cases.len() - 1;
         let Plan { setup, for_ms, .. } = &self.cases[last].plan;
@@ -239,10 +247,11 @@ impl Experiment {
                     case.outcomes.push(Outcome::unmet(&expectation, &"no data: no such request is replayed"));
                 }
             }
-            match of_log {
-                Some(LogOutcome::Evaluated(outcome)) => self.cases[1].outcomes.push(outcome),
-                Some(LogOutcome::Untested(sentence)) => self.cases[1].untested.push(sentence),
-                None => {}
+            if let Some(outcome) = of_log {
+                self.cases[1].outcomes.push(outcome);
+            } else if !is_tested(&expectation) {
+                let found = "no data: the change was evaluated for none of its requests";
+                self.cases[1].outcomes.push(Outcome::unmet(&expectation, &found));
             }
         }
         Ok(())
@@ -263,6 +272,25 @@ impl Experiment {
         }
         Plan { for_ms: plan.for_ms.max(offset_ms), ..plan }
     }
+}
+
+/// Whether the change was evaluated for any of the requests that an expectation counts. The cluster's result
+/// alone does not show that, because it serves the requests whose settings it cannot test.
+fn is_tested(expectation: &Expectation, log: Option<&WholeLog>, flows: &[Flow], untested: &Untested) -> bool {
+    let selected = flows.iter().filter(|flow| {
+        let route = flow.destinations.last().map_or("", |to| to.route.as_str());
+        expectations::selects(expectation, route, &flow.client.tenant, flow.client.name())
+    });
+    let moves = BTreeSet::from_iter(selected.filter_map(|flow| match &flow.destinations[..] {
+        [before, after] => Some([before.route.clone(), after.route.clone()]),
+        _ => None,
+    }));
+
+    let is_evaluated = match log {
+        Some(log) => !expectations::is_undecided(expectation, &log.tally),
+        None => moves.is_empty() || !moves.is_subset(&untested.moves),
+    };
+    is_evaluated || !moves.is_disjoint(&untested.timed_moves)
 }
 
 fn logged_failures(flows: &[Flow]) -> BTreeMap<String, LoggedFailures> {

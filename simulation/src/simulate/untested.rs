@@ -61,11 +61,14 @@ const UNKNOWN_MATCHES: &str = "the traffic does not show which requests match th
 const FILE_NAMES: [(&str, &str); 3] =
     [("matches", "match"), ("charges", "quotas"), ("permission", "forward_auth")];
 
+#[derive(Default)]
 pub struct Untested {
     /// One for each group of routes.
     pub sentences: Vec<String>,
     /// The routes, before and after the change, of the requests that it may harm unnoticed.
     pub moves: BTreeSet<[String; 2]>,
+    /// The part of `moves` whose change the simulated cluster does test, for the requests that it replays.
+    pub timed_moves: BTreeSet<[String; 2]>,
 }
 
 /// The requests that have one route before the change, and one after it.
@@ -94,6 +97,7 @@ pub fn find(
     // Changes whose effect the requests cannot show.
     let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     let mut doubtful = BTreeSet::new();
+    let mut timed = BTreeSet::new();
     for (&[from, to], requests) in &moves {
         let Some(new) = new_routes.get(to) else { continue };
         let old = old_routes.get(from).unwrap_or(new);
@@ -102,10 +106,14 @@ pub fn find(
         }
 
         let own = change.untested_move(old, new, requests);
-        if !own.is_empty() || change.lowers_timeout_below(old, new, requests.slowest_logged_ms) {
+        let only_replayed = change.tested_only_by_replay(old, new, requests);
+        if !own.is_empty() {
             doubtful.insert([from, to]);
+        } else if only_replayed.is_some() || change.lowers_timeout_below(old, new, requests.slowest_logged_ms)
+        {
+            timed.insert([from, to]);
         }
-        for reason in own {
+        for reason in own.into_iter().chain(only_replayed) {
             reasons.entry(reason).or_default().insert(to);
         }
     }
@@ -142,7 +150,8 @@ pub fn find(
         reasons.iter().map(|(why, names)| format!("Not tested, because {why}: {}", text::some_of(names)));
     Untested {
         sentences: sentences.collect(),
-        moves: doubtful.iter().map(|names| names.map(str::to_owned)).collect(),
+        moves: doubtful.union(&timed).map(|names| names.map(str::to_owned)).collect(),
+        timed_moves: timed.difference(&doubtful).map(|names| names.map(str::to_owned)).collect(),
     }
 }
 
@@ -241,17 +250,22 @@ impl<'c> Change<'c> {
             );
         }
 
-        let has_times = requests.slowest_replayed_ms.is_some() && !self.unknown.response_times;
-        let keys = self.untested_keys(old, new, has_times);
-
-        // The slowest response of the whole log tests a timeout, but nothing tests the other timed keys.
-        let mut timed = &self.untested_keys(old, new, false) - &keys;
-        timed.retain(|key| key != "timeout" && key != "response_timeout");
-        if requests.replayed < requests.logged && !timed.is_empty() {
-            reasons.push(format!("only the replayed requests show the effect of {}", list(&timed)));
-        }
-        reasons.extend(no_effect_shown(keys));
+        reasons.extend(no_effect_shown(self.untested_keys(old, new, self.has_times(requests))));
         reasons
+    }
+
+    /// Names the differences that the replayed requests test, if the log has further ones.
+    fn tested_only_by_replay(&self, old: &Route, new: &Route, requests: &Requests) -> Option<String> {
+        // The slowest response of the whole log tests a timeout, but nothing tests the other timed keys.
+        let mut timed =
+            &self.untested_keys(old, new, false) - &self.untested_keys(old, new, self.has_times(requests));
+        timed.retain(|key| key != "timeout" && key != "response_timeout");
+        (requests.replayed < requests.logged && !timed.is_empty())
+            .then(|| format!("only the replayed requests show the effect of {}", list(&timed)))
+    }
+
+    fn has_times(&self, requests: &Requests) -> bool {
+        requests.slowest_replayed_ms.is_some() && !self.unknown.response_times
     }
 
     /// Whether a response whose headers take this long would time out only after the change.

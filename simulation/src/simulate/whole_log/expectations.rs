@@ -11,15 +11,15 @@ use crate::invariant::expectations::Outcome;
 use crate::plan::expectation::{Expectation, Figure, Measure};
 use crate::setup::client::ClientPlan;
 
-pub enum LogOutcome {
-    Evaluated(Outcome),
-    /// The log decides none of its requests. Like every such sentence, this one does not change the exit code.
-    Untested(String),
+/// Whether the log has requests that the expectation counts, and decides none of them.
+pub fn is_undecided(expectation: &Expectation, tally: &Tally) -> bool {
+    let counts = selected(expectation, tally);
+    counts.requests > 0 && counts.not_evaluated - counts.presumed_served == counts.requests
 }
 
-/// `None` if the expectation applies only to the simulated cluster.
-pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> {
-    if expectation.after_ms.is_some() || expectation.before_ms.is_some() {
+/// `None` if the expectation applies only to the simulated cluster, or the log decides none of its requests.
+pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<Outcome> {
+    if expectation.after_ms.is_some() || expectation.before_ms.is_some() || is_undecided(expectation, tally) {
         return None;
     }
 
@@ -41,14 +41,7 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> 
 
     let expected = format!("{}, in the whole log", Expectation { bound, ..expectation.clone() });
     if tally.lacks_senders && names_caller(expectation) {
-        return Some(LogOutcome::Evaluated(Outcome::unmet(
-            &expected,
-            &"no data: the log has too many callers",
-        )));
-    }
-    if counts.requests > 0 && counts.not_evaluated == counts.requests {
-        let sentence = format!("Not tested, because none of its requests was evaluated: {expected}");
-        return Some(LogOutcome::Untested(sentence));
+        return Some(Outcome::unmet(&expected, &"no data: the log has too many callers"));
     }
 
     let figure = Figure { found: found as f64, of: Some((counts.requests - counts.not_evaluated) as f64) };
@@ -56,7 +49,7 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> 
     if counts.not_evaluated > 0 {
         found += &format!(", and {} not evaluated", counts.not_evaluated);
     }
-    Some(LogOutcome::Evaluated(Outcome { expected, found, met: bound.holds(figure) }))
+    Some(Outcome { expected, found, met: bound.holds(figure) })
 }
 
 /// A client for each sender of the log, so that expectations can name it. They send nothing.

@@ -387,23 +387,42 @@ fn expectations_apply_to_the_whole_log_and_may_name_any_of_its_tenants() {
 }
 
 #[test]
-fn an_expectation_without_evaluated_requests_is_neither_met_nor_failed() {
+fn an_expectation_without_evaluated_requests_fails() {
     let before = shop("", "");
     for after in
         [shop("", "require: {rule: \"'x-id' in request.headers\"}"), shop("", "body_bytes_max: 1KiB")]
     {
-        for expectation in ["{served: at least 95%}", "{refused: 0, tenant: globex}"] {
+        for expectation in
+            ["{served: at least 95%}", "{refused: 0, tenant: globex}", "{served: 100%, after: 5s}"]
+        {
             let experiment = prepare_with(&[&before, &after], &noon(), expectation);
 
-            let change = &experiment.cases[1];
-            assert!(change.outcomes.is_empty(), "{after}");
-            assert!(
-                change.untested[1].contains("none of its requests was evaluated"),
-                "{:?}",
-                change.untested
-            );
+            let [outcome] = &experiment.cases[1].outcomes[..] else { panic!("{expectation} under {after}") };
+            assert!(!outcome.met && outcome.found.contains("none of its requests"), "{outcome}");
         }
     }
+}
+
+#[test]
+fn an_expectation_fails_for_a_change_that_generated_traffic_does_not_test() {
+    let before = shop("rate: {key: tenant, limit: 600/min}", "quotas: [rate]");
+    for (after, unmet) in
+        [(before.replace("600", "900"), 0), (before.replace("[rate]", "[rate], body_bytes_max: 1KiB"), 1)]
+    {
+        let experiment = prepare_files(&[&before, &after], &[("expect", "expect: [{served: 100%}]")]);
+
+        assert_eq!(experiment.cases[1].outcomes.iter().filter(|it| !it.met).count(), unmet, "{after}");
+    }
+}
+
+#[test]
+fn the_cluster_alone_evaluates_an_expectation_for_a_new_concurrency_limit() {
+    let after = shop("slots: {key: tenant, concurrent: 1}", "quotas: [slots]");
+    let log = burst(0, 10, &json!({})) + &noon();
+
+    let change = &prepare_with(&[&shop("", ""), &after], &log, "{served: 100%}").cases[1];
+
+    assert_eq!([change.outcomes.len(), change.plan.expect.len()], [0, 1]);
 }
 
 #[test]
