@@ -57,8 +57,8 @@ pub const UPDATE_KEY: Operation<NoQuery, KeyPatch, KeyChanged> = Operation::patc
     "updateKey",
     "/v1/keys/{name}",
     "Change the scopes, expiry, limits or models of an API key, or pause it. The secret stays the same. \
-     `null` removes the expiry, a limit or the models.",
-    Role::Provisioner,
+     `null` removes the expiry, a limit or the models. The role `billing` can only pause a key.",
+    Role::Billing,
 )
 .audit_errors(AuditedErrors::AllWithDetail)
 .names(Names::KeyInPath);

@@ -52,9 +52,9 @@ pub struct AddOperatorRequest {
     /// A unique name, which identifies the operator in the audit trail.
     #[schemars(with = "schema::Name")]
     pub name: String,
-    /// A `viewer` reads, `billing` also changes tenant records and grants quota, a `provisioner` manages
-    /// tenants with their credit and API keys, an `operator` also makes other changes, and an `owner` also
-    /// manages members and operators.
+    /// A `viewer` reads, `billing` also changes tenant records, grants quota and pauses API keys, a
+    /// `provisioner` manages tenants with their credit and API keys, an `operator` also makes other changes,
+    /// and an `owner` also manages members and operators.
     #[schemars(schema_with = "role_schema")]
     pub role: Role,
     /// The time until access expires, such as `90d`. Default: it never expires.

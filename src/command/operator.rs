@@ -26,9 +26,9 @@ enum OperatorCommand {
     Add {
         /// The name of the operator.
         name: String,
-        /// A viewer reads, billing also changes tenant records and grants quota, a provisioner manages
-        /// tenants with their credit and API keys, an operator also makes other changes, and an owner also
-        /// manages members and operators.
+        /// A viewer reads, billing also changes tenant records, grants quota and pauses API keys, a
+        /// provisioner manages tenants with their credit and API keys, an operator also makes other changes,
+        /// and an owner also manages members and operators.
         #[arg(long, default_value = "operator", value_parser = role_parser())]
         role: Role,
         /// The time until access expires, such as 90d. By default it never expires.

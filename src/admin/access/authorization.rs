@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api::keys::KeyPatch;
 use api::monitoring::RequestRecord;
 use api::operators::Role;
 use api::revocations::RevokeRequest;
@@ -56,6 +57,8 @@ pub enum AuthorizationError {
     TrialTooLong { team: TeamName, length: Duration },
     #[error("Team \"{team}\" may purge only its own routes, and \"{route}\" is not one of them.")]
     ForeignPurge { team: TeamName, route: RouteName },
+    #[error("The role billing can only pause an API key. This change requires the role provisioner.")]
+    NotAPause,
     #[error(transparent)]
     Team(#[from] team::Violation),
 }
@@ -136,6 +139,15 @@ pub fn hide_foreign_paths(principal: &Principal, view: &View, records: &mut [Req
             record.path = None;
         }
     }
+}
+
+/// Support staff can stop a leaked key. They cannot resume one, because another operator may have paused it.
+pub fn check_key_patch(principal: &Principal, patch: &KeyPatch) -> Result<(), AuthorizationError> {
+    let pause = KeyPatch { paused: Some(true), ..KeyPatch::default() };
+    if principal.role < Role::Provisioner && *patch != pause {
+        return Err(AuthorizationError::NotAPause);
+    }
+    Ok(())
 }
 
 /// Authorizes purging the cache of `route`.

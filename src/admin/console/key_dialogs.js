@@ -98,13 +98,16 @@ export function edit({ name, scopes, ends_ms }) {
   });
 }
 
-/** @param {ApiKey} key */
-export const pause = ({ name }) => openDialog(`Pause API key ${name}`, {
-  body: ["Requests with this key get 401 until it is resumed. It keeps its secret."],
+/** @type {(name: string, ...introduction: import("./dom.js").Child[]) => import("./dialog.js").Step} */
+export const pauseStep = (name, ...introduction) => ({
+  body: [...introduction, "Requests with this key get 401 until it is resumed. It keeps its secret."],
   action: "Pause",
   isDestructive: true,
   submit: () => update(name, { paused: true }, "The key is paused."),
 });
+
+/** @param {ApiKey} key */
+export const pause = ({ name }) => openDialog(`Pause API key ${name}`, pauseStep(name));
 
 /** @param {ApiKey} key */
 export const resume = ({ name }) => openDialog(`Resume API key ${name}`, {

@@ -1,6 +1,6 @@
 // The lists of API keys: those of a tenant, and those that match a search.
 
-import { action } from "./access.js";
+import { action, mayCall } from "./access.js";
 import { call, url } from "./api.js";
 import { actions, hint, make, mark, table, tenantLink } from "./dom.js";
 import { time } from "./format.js";
@@ -15,6 +15,9 @@ const SEARCH_RESULTS = 50;
 
 /** @param {ApiKey} key */
 const isValid = ({ ends_ms }) => ends_ms === null || ends_ms > Date.now();
+
+/** @param {ApiKey} key */
+export const isActive = (key) => isValid(key) && !key.paused;
 
 /** @param {ApiKey} key */
 export const isRevoked = ({ ends_ms }) => ends_ms === 0;
@@ -33,10 +36,12 @@ export function stateOf(key) {
 
 /** @param {ApiKey} key */
 function buttons(key) {
-  const [label, toggle] = key.paused ? ["Resume", resume] : ["Pause", pause];
+  // The role billing may call `updateKey` only to pause a key.
+  const mayEdit = mayCall("createKey") && !isRevoked(key);
   return actions(
-    isRevoked(key) ? null : action("updateKey", "Edit", () => edit(key), key.name),
-    isValid(key) || (key.paused && !isRevoked(key)) ? action("updateKey", label, () => toggle(key), key.name) : null,
+    mayEdit ? action("updateKey", "Edit", () => edit(key), key.name) : null,
+    mayEdit && key.paused ? action("updateKey", "Resume", () => resume(key), key.name) : null,
+    isActive(key) ? action("updateKey", "Pause", () => pause(key), key.name) : null,
     isValid(key) ? action("rotateKey", "Rotate", () => rotate(key), key.name) : null,
     action("deleteKey", "Delete", () => remove(key), key.name));
 }

@@ -6,7 +6,8 @@ import { call } from "./api.js";
 import { field, openDialog, outcome, warning } from "./dialog.js";
 import { at, hint, make, tenantLink } from "./dom.js";
 import { time } from "./format.js";
-import { isRevoked, stateOf } from "./keys.js";
+import { pauseStep } from "./key_dialogs.js";
+import { isActive, isRevoked, stateOf } from "./keys.js";
 
 /** The start of a generated secret, also after `Bearer`. An imported secret can have any form. */
 const GENERATED_SECRET = /\bqg_\w*/;
@@ -27,7 +28,10 @@ async function lookUp(secret) {
     is_previous_secret ? warning("This is the secret from before the key's last rotation.") : null,
   ];
   if (isRevoked(key)) return { body };
-  if (!mayCall("revoke")) return { body: [...body, hint("Revoking a secret requires the role operator.")] };
+  if (!mayCall("revoke")) {
+    body.push(hint("Revoking a secret requires the role operator."));
+    return mayCall("updateKey") && isActive(key) ? pauseStep(key.name, ...body) : { body };
+  }
 
   return {
     body: [...body, "If this secret has leaked, revoke it. Requests with it are rejected at once, and that cannot be undone."],

@@ -12,7 +12,7 @@ use state::view::View;
 use world::UnixMs;
 
 use super::{InvalidKey, commit, normalize_scopes, parse_expiry, parse_name, scopes, settings, why_rejected};
-use crate::access::{Principal, provisioner};
+use crate::access::{Principal, authorization, provisioner};
 use crate::extract::{JsonBody, later};
 use crate::rejection::AdminRejection;
 use crate::{AdminState, stale_nodes, time};
@@ -43,6 +43,7 @@ pub async fn update(
     if patch == KeyPatch::default() {
         return Err(AdminRejection::invalid(InvalidPatch::Empty));
     }
+    authorization::check_key_patch(&principal, &patch)?;
     let key_name = parse_name(&name)?;
     // Only a new expiry depends on the voters' clocks, so a key can be paused while they disagree.
     let now = if patch.valid_for.is_some() {

@@ -36,6 +36,22 @@ fn wait_for_credit(cluster: &Cluster, node: usize, tenant: &str, expected: [&str
 }
 
 #[test]
+fn support_staff_can_pause_a_key_but_make_no_other_change_to_it() {
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let https = enable_remote_admin(&mut cluster, "", "");
+    let token = ok(&cluster.run(&words("operator add support --role billing")));
+    let key = ok(&cluster.run(&words("key create ci --tenant acme")));
+    let run = |line: &str| remote(&cluster, https, &token, &words(line));
+
+    ok(&run("key pause ci"));
+
+    for line in ["key resume ci", "key set ci --valid-for 1d", "key set ci --limit per-key=9"] {
+        assert_fails(&run(line), "can only pause");
+    }
+    assert_eq!(cluster.decided(0, "/keys", &key).status, 401);
+}
+
+#[test]
 fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     // given a webhook receiver that fails once, and an operator with the role billing
     let events = Arc::<Mutex<Vec<Value>>>::default();
