@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use world::World;
 
 use super::Telemetry;
+use super::recorder::Tally;
 
 /// The interval of fine points, and how many are kept (30 minutes).
 const FINE: (Duration, usize) = (Duration::from_secs(10), 180);
@@ -28,6 +29,19 @@ struct Points {
     new: usize,
 }
 
+/// One reading of the cumulative counters.
+struct Totals {
+    requests: RequestTotals,
+    planned_5xx: u64,
+    latency: Histogram<u64>,
+}
+
+impl From<Tally> for Totals {
+    fn from(tally: Tally) -> Self {
+        Self { requests: tally.summary(), planned_5xx: tally.planned_5xx(), latency: tally.total.histogram }
+    }
+}
+
 impl TrafficHistory {
     /// The last 30 minutes at 10 s resolution, and the last 12 hours at 2 min resolution, oldest first.
     pub fn read(&self) -> (Vec<TrafficPoint>, Vec<TrafficPoint>) {
@@ -37,10 +51,10 @@ impl TrafficHistory {
 
     /// Adds a point every 10 s.
     pub async fn sample_periodically(&self, telemetry: &Telemetry, world: &World) {
-        let mut before = telemetry.totals();
+        let mut before = Totals::from(telemetry.tally());
         loop {
             world.clock.sleep(FINE.0).await;
-            let now = telemetry.totals();
+            let now = Totals::from(telemetry.tally());
             self.add(difference(&before, &now, world.clock.wall().0));
             before = now;
         }
@@ -65,23 +79,23 @@ fn push(points: &mut VecDeque<TrafficPoint>, point: TrafficPoint, capacity: usiz
     points.push_back(point);
 }
 
-/// The traffic between two readings of the cumulative counters.
-fn difference(
-    (before, latency_before): &(RequestTotals, Histogram<u64>),
-    (now, latency_now): &(RequestTotals, Histogram<u64>),
-    at_ms: u64,
-) -> TrafficPoint {
-    let refused = now.refused_over_quota - before.refused_over_quota;
-    let mut latency = latency_now.clone();
+/// The traffic between two readings. A planned 5xx is a rejection, so that it raises no alert.
+fn difference(before: &Totals, now: &Totals, at_ms: u64) -> TrafficPoint {
+    let mut latency = now.latency.clone();
     // All histograms have the same bounds, and only grow.
-    let subtracted = latency.subtract(latency_before);
+    let subtracted = latency.subtract(&before.latency);
     debug_assert!(subtracted.is_ok(), "counts never decrease");
+
+    let planned = now.planned_5xx - before.planned_5xx;
+    let before = &before.requests;
+    let now = &now.requests;
+    let refused = now.refused_over_quota - before.refused_over_quota;
     TrafficPoint {
         at_ms,
         served: (now.answered_2xx + now.answered_3xx) - (before.answered_2xx + before.answered_3xx),
         refused,
-        rejected: (now.answered_4xx - before.answered_4xx).saturating_sub(refused),
-        failed: now.answered_5xx - before.answered_5xx,
+        rejected: (now.answered_4xx - before.answered_4xx).saturating_sub(refused) + planned,
+        failed: now.answered_5xx - before.answered_5xx - planned,
         p50_us: latency.value_at_quantile(0.5),
         p90_us: latency.value_at_quantile(0.9),
         p99_us: latency.value_at_quantile(0.99),
@@ -105,6 +119,30 @@ fn merge(earlier: TrafficPoint, later: TrafficPoint) -> TrafficPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorder::{Recorder, ResponseSample};
+
+    #[test]
+    fn the_503_of_a_rule_is_a_rejection_and_any_other_is_a_failure() {
+        let recorder = Recorder::new();
+        for rejection in [Some("rule-not-met"), Some("overloaded"), None] {
+            recorder.responded(&ResponseSample {
+                route: None,
+                objectives: None,
+                method: &http::Method::GET,
+                status: 503,
+                branch: None,
+                rejection,
+                total: Duration::ZERO,
+                upstream: None,
+            });
+        }
+        let mut tally = Tally::default();
+        recorder.add_to(&mut tally);
+
+        let point = difference(&Tally::default().into(), &tally.into(), 0);
+
+        assert_eq!((point.rejected, point.failed), (1, 2));
+    }
 
     #[test]
     fn twelve_fine_points_make_a_coarse_point_and_old_points_are_dropped() {

@@ -41,7 +41,6 @@ use canary::CohortCounts;
 use config::ids::{ContractName, RouteName, TenantId, VersionName};
 use debug_log::DebugLog;
 use exchange::{ExchangeObserver, Observers};
-use hdrhistogram::Histogram;
 use history::TrafficHistory;
 use message::request_id::RequestId;
 use operations::{Calls, OperationCounts};
@@ -214,12 +213,6 @@ impl Telemetry {
         let mut sum = SloCounters::default();
         self.recorders.lock().iter().for_each(|recorder| recorder.add_objectives_to(&mut sum));
         sum
-    }
-
-    /// The cumulative counters and latency histogram that the history samples.
-    fn totals(&self) -> (RequestTotals, Histogram<u64>) {
-        let tally = self.tally();
-        (tally.summary(), tally.total.histogram)
     }
 
     /// The providers' tools that were called in the last hour without a price.

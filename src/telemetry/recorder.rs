@@ -9,7 +9,7 @@ use config::ids::{QuotaName, RouteName, TenantId, UpstreamName, VersionName};
 use config::slo::Objectives;
 use hdrhistogram::Histogram;
 use http::Method;
-use message::rejection::Rejection;
+use message::rejection::{ProblemType, Rejection};
 use parking_lot::Mutex;
 use state::ids::Revision;
 use world::UnixMs;
@@ -516,14 +516,21 @@ impl Tally {
         self.mirrors.get_mut(route).expect("the entry exists")
     }
 
+    fn count(&self, is_counted: &dyn Fn(&ResponseLabels) -> bool) -> u64 {
+        let current = self.responses.iter().map(|(outcome, durations)| (outcome, &durations.count));
+        let all = current.chain(&self.forgotten);
+        all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum()
+    }
+
+    /// The 5xx responses that rules of `require` specify, as for a maintenance page.
+    pub(crate) fn planned_5xx(&self) -> u64 {
+        let rule_not_met = Some(ProblemType::RuleNotMet.slug());
+        self.count(&|outcome| outcome.status / 100 == 5 && outcome.rejection == rule_not_met)
+    }
+
     pub fn summary(&self) -> RequestTotals {
-        let count = |is_counted: &dyn Fn(&ResponseLabels) -> bool| {
-            let current = self.responses.iter().map(|(outcome, durations)| (outcome, &durations.count));
-            let all = current.chain(&self.forgotten);
-            all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum::<u64>()
-        };
-        let class = |class: u16| count(&|outcome| outcome.status / 100 == class);
-        let rejection = |slug: &str| count(&|outcome| outcome.rejection == Some(slug));
+        let class = |class: u16| self.count(&|outcome| outcome.status / 100 == class);
+        let rejection = |slug: &str| self.count(&|outcome| outcome.rejection == Some(slug));
 
         RequestTotals {
             received: self.received,
@@ -537,9 +544,8 @@ impl Tally {
                 .map(rejection)
                 .sum(),
             undecided: rejection("quota-undecided"),
-            upstream_failed: count(&|outcome| {
-                outcome.rejection.is_some_and(|slug| slug.starts_with("upstream-"))
-            }),
+            upstream_failed: self
+                .count(&|outcome| outcome.rejection.is_some_and(|slug| slug.starts_with("upstream-"))),
             connections: self.connections_opened.saturating_sub(self.connections_closed),
         }
     }

@@ -11,7 +11,7 @@ import { updateQuotas } from "./tenants.js";
 
 const AGAIN_MS = 1000;
 const SILENT_MS = 15000;
-const KINDS = [["served", "served"], ["refused", "rate-limited", "over"], ["rejected", "other 4xx"], ["failed", "failed"]];
+const KINDS = [["served", "served"], ["refused", "rate-limited", "over"], ["rejected", "other rejections"], ["failed", "failed"]];
 const PERCENTILES = [["p50", "served"], ["p90", "primary"], ["p99", "over"]];
 let seen = null;
 

@@ -226,9 +226,9 @@ pub struct TrafficPoint {
     pub served: u64,
     /// 429 responses.
     pub refused: u64,
-    /// Other 4xx responses.
+    /// Other 4xx responses, and the 5xx responses of rules in `require`.
     pub rejected: u64,
-    /// 5xx responses.
+    /// Other 5xx responses.
     pub failed: u64,
     /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its
     /// 10-second points.
