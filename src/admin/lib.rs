@@ -37,6 +37,7 @@ mod requests;
 mod revocations;
 mod route;
 mod routes;
+mod search_query;
 mod server;
 mod similar_names;
 mod stale_nodes;

@@ -19,7 +19,7 @@ use super::connection::Transport;
 use super::metrics::render_metrics;
 use super::rejection::AdminRejection;
 use super::route::Route;
-use super::{AdminState, configuration, connection, monitoring, names, offload, routes};
+use super::{AdminState, configuration, connection, monitoring, names, offload, routes, search_query};
 
 /// Serves the loopback admin listener until dropped.
 pub fn serve(
@@ -80,6 +80,7 @@ fn router(admin: &Arc<AdminState>) -> Router {
         .layer(axum::middleware::from_fn_with_state(admin.clone(), offload::reports))
         // Outside `reports`, because it takes a slot of the same lane.
         .layer(axum::middleware::from_fn_with_state(admin.clone(), names::report))
+        .layer(axum::middleware::map_request(search_query::restore))
         .with_state(admin.clone())
 }
 

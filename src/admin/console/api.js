@@ -7,16 +7,17 @@ const PAGES_MAX = 10;
 
 /**
  * @param {string} path
- * @param {{method?: string, signal?: AbortSignal, body?: object}} options
+ * @param {{method?: string, signal?: AbortSignal, body?: object, query?: string}} options
  */
-export async function send(path, { method = "GET", signal, body } = {}) {
+export async function send(path, { method = "GET", signal, body, query } = {}) {
   // Also without a body: behind a proxy that replaces Host, the node could take a POST without it for a forged one.
   const headers = new Headers(method === "GET" ? {} : { "content-type": "application/json" });
   const token = sessionStorage.getItem("token");
   if (token) headers.set("authorization", `Bearer ${token}`);
   // The name in the audit log, on the loopback listener.
   else headers.set("quorumgate-by", "console");
-  const response = await fetch(path, { method, signal, headers, body: body && JSON.stringify(body) }).catch(() => {
+  if (query) headers.set("quorumgate-query", query);
+  const response = await fetch(path, { method, signal, headers, cache: "no-store", body: body && JSON.stringify(body) }).catch(() => {
     throw new Error(method === "GET" ? "The node did not respond" : "The node did not respond. The change may or may not have been made.");
   });
   // A late response to a request with another token must not undo a login.
@@ -31,20 +32,25 @@ export async function send(path, { method = "GET", signal, body } = {}) {
   return response;
 }
 
-/**
- * @param {string} path
- * @param {string} [method]
- * @param {object} [body]
- */
-export async function call(path, method, body) {
+/** @type {(...request: Parameters<typeof send>) => Promise<any>} */
+async function receive(path, options) {
   const timeout = new AbortController();
   const timer = setTimeout(() => timeout.abort(), TIMEOUT_MS);
   try {
-    return await (await send(path, { method, body, signal: timeout.signal })).json();
+    return await (await send(path, { ...options, signal: timeout.signal })).json();
   } finally {
     clearTimeout(timer);
   }
 }
+
+/** @type {(path: string, method?: string, body?: object) => Promise<any>} */
+export const call = (path, method, body) => receive(path, { method, body });
+
+/**
+ * Reads a list by text that the operator has entered. That may be a secret, so the query is sent in a header.
+ * @type {(path: string, query: string) => Promise<any>}
+ */
+export const search = (path, query) => receive(path, { query });
 
 /**
  * @template Row

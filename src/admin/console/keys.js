@@ -1,7 +1,7 @@
 // The lists of API keys: those of a tenant, and those that match a search.
 
 import { action, mayCall } from "./access.js";
-import { call, url } from "./api.js";
+import { call, search, url } from "./api.js";
 import { actions, hint, make, mark, table, tenantLink } from "./dom.js";
 import { time } from "./format.js";
 import { create, edit, pause, remove, resume, rotate } from "./key_dialogs.js";
@@ -60,7 +60,7 @@ const DETAILS = [
  */
 export async function matchingKeys(prefix) {
   /** @type {{keys: ApiKey[], is_more: boolean}} */
-  const { keys, is_more } = await call(url`v1/keys?limit=${SEARCH_RESULTS}&prefix=${prefix}`);
+  const { keys, is_more } = await search("v1/keys", url`limit=${SEARCH_RESULTS}&prefix=${prefix}`);
   if (!keys.length) return [];
 
   return [

@@ -103,7 +103,7 @@ at("search-form").addEventListener("submit", async (event) => {
     return;
   }
 
-  const tenant = await tenantOfSearch(text).catch(() => text);
+  const tenant = await tenantOfSearch(text).catch(() => "");
   location.hash = url`#/tenants/${tenant}`.replace(/\/$/, "");
 });
 addEventListener("hashchange", navigate);

@@ -1,6 +1,6 @@
 // Failed and rejected requests: the filtered list, and the explanation of one request.
 
-import { call, plain, url } from "./api.js";
+import { call, plain, search, url } from "./api.js";
 import { openDialog, warning } from "./dialog.js";
 import { hint, link, make, mark, routeLink, table, tenantLink } from "./dom.js";
 import { amount, limit, plural, time, took } from "./format.js";
@@ -49,7 +49,14 @@ function explanation(record) {
 }
 
 /** @param {string} id */
-export const explain = (id) => openDialog(`Request ${id}`, call(url`v1/requests/${id}`).then(explanation));
+export function explain(id) {
+  // Other text may be a secret, which must not be sent in a URL.
+  if (!/^[\da-f]{32}$/i.test(id.replace(/-/g, ""))) {
+    openDialog("Explain a request", { body: ["This is not a request ID. Use the 32 hexadecimal digits of x-request-id."] });
+    return;
+  }
+  openDialog(`Request ${id}`, call(url`v1/requests/${id}`).then(explanation));
+}
 
 /** @param {RequestRecord[]} requests */
 export const requestTable = (requests, ifEmpty = "No recent failed or rejected requests.") => table("Failed and rejected requests", [
@@ -91,7 +98,7 @@ export async function recentFailures(filter) {
 /** @type {import("./pages.js").Page} */
 export function requestsPage(_, filters) {
   /** @type {Promise<FailedRequests>} */
-  const list = call(`v1/requests?${filters}`);
+  const list = search("v1/requests", `${filters}`);
   return {
     "request-list": list.then(({ requests, silent }) => [
       unreachableWarning(silent),

@@ -1,6 +1,6 @@
 // The list of routes, and the page of one route.
 
-import { call, url } from "./api.js";
+import { call, search, url } from "./api.js";
 import { figures, hint, link, make, routeLink, table } from "./dom.js";
 import { count, plural, took } from "./format.js";
 import { recentFailures, unreachableWarning } from "./requests.js";
@@ -66,7 +66,7 @@ const endpointsLink = ({ upstreams }) => (upstreams.length
 async function routeList(filters) {
   const contains = filters.get("contains") ?? "";
   /** @type {{routes: Route[], count: number, is_more: boolean, from_ms: number, at_ms: number, unreachable: string[]}} */
-  const list = await call(url`v1/routes?contains=${contains}`);
+  const list = await search("v1/routes", url`contains=${contains}`);
 
   const minutes = Math.max(1, Math.round((list.at_ms - list.from_ms) / 60000));
   const summary = [

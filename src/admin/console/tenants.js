@@ -1,7 +1,7 @@
 // The list of tenants: by ID, or by their usage of one calendar quota.
 
 import { action } from "./access.js";
-import { call, url } from "./api.js";
+import { call, search, url } from "./api.js";
 import { warningsOf } from "./dialog.js";
 import { actions, hint, input, make, table, tenantLink } from "./dom.js";
 import { amount, keyParts, nonZero, termsLimit } from "./format.js";
@@ -27,7 +27,7 @@ export function updateQuotas(quotas) {
 }
 
 /** @type {(text: string, limit: number) => Promise<{tenants: {tenant: string, plan: string | null}[], is_more: boolean}>} */
-export const searchTenants = (text, limit) => call(url`v1/search/tenants?limit=${limit}&contains=${text}`);
+export const searchTenants = (text, limit) => search("v1/search/tenants", url`limit=${limit}&contains=${text}`);
 
 /**
  * Where a search for `text` leads: to the tenant with this ID, to the tenant of the API key with this name, or to the only match.
@@ -35,11 +35,11 @@ export const searchTenants = (text, limit) => call(url`v1/search/tenants?limit=$
  * @returns {Promise<string>} Empty for the list of matches.
  */
 export async function tenantOfSearch(text) {
-  const [{ tenants }, { keys }] = await Promise.all([searchTenants(text, RESULTS), call(url`v1/keys?limit=1&prefix=${text}`)]);
+  const [{ tenants }, { keys }] = await Promise.all([searchTenants(text, RESULTS), search("v1/keys", url`limit=1&prefix=${text}`)]);
   if (tenants.some((it) => it.tenant === text)) return text;
   if (keys[0]?.name === text) return keys[0].tenant ?? "";
-  if (tenants.length === 1) return tenants[0].tenant;
-  return tenants.length || keys.length ? "" : text;
+  // Text that matches nothing may be a secret, so it never becomes part of the URL.
+  return tenants.length === 1 ? tenants[0].tenant : "";
 }
 
 async function byId() {
@@ -48,6 +48,7 @@ async function byId() {
   return [
     table("Tenants", [["Tenant", (it) => tenantLink(it.tenant), "name"], ["Plan", (it) => it.plan ?? "default limits"]],
       found.tenants, text ? `No tenant ID contains "${text}".` : "No tenants are known yet."),
+    text && !found.tenants.length ? make("p", {}, "A customer who uses tokens may have no record yet. Open the tenant ", tenantLink(text), ".") : null,
     found.is_more ? hint(`These are the first ${RESULTS}. Search to see others.`) : null,
     ...(text ? await matchingKeys(text) : []),
   ];
