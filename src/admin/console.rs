@@ -21,6 +21,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("audit.js"),
     script!("certificates.js"),
     script!("chart.js"),
+    script!("commands.js"),
     script!("console.js"),
     script!("csv.js"),
     script!("dialog.js"),

@@ -1,5 +1,6 @@
 // Calls the admin API, and shows the login form if it needs a token.
 
+import { withControls } from "./commands.js";
 import { at } from "./dom.js";
 
 const TIMEOUT_MS = 60_000;
@@ -84,10 +85,10 @@ export async function listAll(path, field) {
 export const url = (parts, ...values) => String.raw(parts, ...values.map(encodeURIComponent));
 
 /**
- * A message of the API without its backticks.
+ * A message of the API without its backticks, and with the console's controls in place of shell commands.
  * @param {string} message
  */
-export const plain = (message) => message.replace(/`/g, "");
+export const plain = (message) => withControls(message).replace(/`/g, "");
 
 /** @param {unknown} error */
 export const messageOf = (error) => plain(error instanceof Error ? error.message : `${error}`);

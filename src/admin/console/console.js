@@ -72,7 +72,7 @@ function latencyChart(shown) {
 // One entry per kind of problem, however many nodes or upstreams have it.
 function problem({ severity, alerts }) {
   const [first, ...others] = alerts;
-  const lines = [...first.details, ...others.slice(0, 20).map((it) => it.what)].map((line) => make("li", {}, line.replaceAll("`", "")));
+  const lines = [...first.details, ...others.slice(0, 20).map((it) => it.what)].map((line) => make("li", {}, plain(line)));
   const title = make("span", {}, mark(severity, severity === "critical" ? "bad-text" : "care-text"), ` ${first.what}`,
     others.length ? make("span", { class: "soft" }, ` (${others.length} more like this)`) : null);
   return lines.length ? make("details", {}, make("summary", {}, title), make("ul", {}, ...lines)) : make("p", {}, title);

@@ -80,7 +80,7 @@ export async function keysSection(tenant) {
   const { keys, is_more } = await call(url`v1/keys?tenant=${tenant}`);
   return [
     table("API keys", [["Name", (it) => it.name, "name"], ...DETAILS], keys, "The tenant has no API keys."),
-    is_more ? hint(`These are the first ${keys.length}. "quorumgate key list" shows all keys.`) : null,
+    is_more ? hint(`These are the first ${keys.length}. Search for the name of a key to see others.`) : null,
     actions(action("createKey", "Create key", () => create(tenant))),
   ];
 }

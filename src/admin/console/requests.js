@@ -44,6 +44,7 @@ function explanation(record) {
     record.upstream && `Sent to ${record.upstream} ${record.endpoint ?? ""}, ${plural(record.attempts, "attempt")}, waited ${took(record.upstream_us ?? 0)}`,
     [`${time(record.ended_ms)}, from ${record.address}`, record.tenant && `tenant ${record.tenant}`, record.client && `client ${record.client}`].filter(Boolean).join(", "),
     record.advice && `What to do: ${plain(record.advice)}`,
+    record.tenant && make("p", {}, "Open the page of tenant ", tenantLink(record.tenant), "."),
   ];
   return { body };
 }
