@@ -64,13 +64,13 @@ export const search = (path, query) => receive(path, { query });
  * @param {string} field The field that holds the rows.
  * @returns {Promise<List<any>>}
  */
-export async function listAll(path, field) {
+export async function listAll(path, field, pagesMax = PAGES_MAX) {
   const pages = [];
   let next = "";
   do {
     pages.push(await call(next ? path + url`&after=${next}` : path));
     next = pages[pages.length - 1].next;
-  } while (next && pages.length < PAGES_MAX);
+  } while (next && pages.length < pagesMax);
   const rows = pages.flatMap((page) => page[field]);
   const warnings = new Set(pages.flatMap((page) => page.warnings));
   if (pages.some((page) => !page.quorum)) warnings.add("The node has no quorum, so rows may be missing or out of date.");

@@ -1,8 +1,8 @@
-// A tenant's past periods, and the download of its usage.
+// A tenant's past periods, and the download of its usage or that of all tenants.
 
 import { listAll } from "./api.js";
 import { toCsv } from "./csv.js";
-import { choice, openDialog, warningsOf } from "./dialog.js";
+import { choice, field, openDialog, warningsOf } from "./dialog.js";
 import { actions, button, hint, make, mark, table } from "./dom.js";
 import { amount, keyLabel, nonZero, plural, replacedTerms, termsLimit } from "./format.js";
 
@@ -14,11 +14,13 @@ import { amount, keyLabel, nonZero, plural, replacedTerms, termsLimit } from "./
 
 const PERIODS_PER_KEY = 12;
 const ROWS_MAX = 100;
+/** For all tenants. Each page has 1,000 rows, and all must fit into the browser's memory. */
+const EXPORT_PAGES_MAX = 200;
 /** Time for the browser to start reading a download. */
 const DOWNLOAD_MS = 60_000;
 
 /** @type {(query: Record<string, string>) => Promise<UsageList>} */
-const loadUsage = (query) => listAll(`v1/usage?${new URLSearchParams(query)}`, "usage");
+const loadUsage = (query) => listAll(`v1/usage?${new URLSearchParams(query)}`, "usage", query.tenant ? undefined : EXPORT_PAGES_MAX);
 
 /**
  * Subtracts the current rows instead of comparing times, because the browser's clock is not the cluster's calendar.
@@ -42,19 +44,30 @@ function save(rows, nameParts) {
 
 /**
  * Saves a complete bill at once. Anything else needs a confirmation, and is marked in the file's name.
- * @param {Record<string, string>} query That of `/v1/usage`, with the additional period `past`.
+ * @param {Record<string, string>} query That of `/v1/usage`, with the additional period `past` for one tenant.
  * @returns {Promise<Step>}
  */
 async function exportUsage(query) {
-  const list = await (query.period === "past" ? loadPast(query.tenant) : loadUsage(query));
+  const list = await (query.tenant && query.period === "past" ? loadPast(query.tenant) : loadUsage(query));
+  const nameParts = query.tenant ? Object.values(query) : ["all-tenants", ...Object.values(query)];
   const unfinished = list.rows.filter((row) => !row.final || row.incomplete).length;
-  if (list.complete && !unfinished) return save(list.rows, Object.values(query));
+  if (list.complete && !unfinished) return save(list.rows, nameParts);
   return {
     body: [make("b", {}, "This is not a complete bill."), unfinished ? `${plural(unfinished, "row")} can still change, or may lack usage.` : null, ...warningsOf(list)],
     action: "Download anyway",
-    submit: async () => save(list.rows, ["INCOMPLETE", ...Object.values(query)]),
+    submit: async () => save(list.rows, ["INCOMPLETE", ...nameParts]),
   };
 }
+
+/** @param {string[]} quotas */
+export const exportAllTenants = (quotas) => openDialog("Download the usage of all tenants", {
+  body: [
+    choice("Quota", "quota", [["", "All quotas"], ...quotas.map((quota) => /** @type {[string, string]} */ ([quota, quota]))]),
+    field("Period: previous, current, or a month such as 2026-01", "period", { value: "previous", required: "" }),
+  ],
+  action: "Download",
+  submit: ({ quota, period }) => exportUsage(quota ? { quota, period } : { period }),
+});
 
 /** @param {Usage} row */
 function stateOf(row) {

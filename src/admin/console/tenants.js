@@ -3,9 +3,10 @@
 import { action } from "./access.js";
 import { call, search, url } from "./api.js";
 import { warningsOf } from "./dialog.js";
-import { actions, hint, input, make, table, tenantLink } from "./dom.js";
+import { actions, button, hint, input, make, table, tenantLink } from "./dom.js";
 import { amount, keyParts, nonZero, termsLimit } from "./format.js";
 import { matchingKeys } from "./keys.js";
+import { exportAllTenants } from "./periods.js";
 import { findBySecret } from "./secret_search.js";
 
 const RESULTS = 50;
@@ -81,7 +82,9 @@ export function tenantsPage(_, filters) {
     make("a", { href: `#/tenants${quota && url`?quota=${quota}`}`, "aria-current": quota === selected ? "page" : "false" }, quota ? `${quota} usage` : "ID"));
   return {
     "tenant-order": Promise.resolve(sortable.length ? [hint("Sort by"), ...orders] : []),
-    "tenant-actions": Promise.resolve([actions(action("findKey", "Find a key by its secret", () => findBySecret("")))]),
+    "tenant-actions": Promise.resolve([actions(
+      action("findKey", "Find a key by its secret", () => findBySecret("")),
+      button("Download usage", () => exportAllTenants(sortable)))]),
     "tenant-list": selected ? byUsage(selected) : byId(),
   };
 }
