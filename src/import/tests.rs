@@ -138,6 +138,14 @@ fn input_that_could_hide_a_plugin_is_an_error() {
 }
 
 #[test]
+fn a_plugin_that_closes_several_routes_is_one_warning() {
+    let (imported, _) = deck("paths: [/a, /b, /c]", "plugins: [{name: my-auth}]").expect("it converts");
+
+    let warnings = Vec::from_iter(imported.warnings.iter().filter(|it| it.message.contains("my-auth")));
+    assert!(warnings.len() == 1 && warnings[0].message.contains("Routes \"r\", "), "{warnings:?}");
+}
+
+#[test]
 fn a_limit_by_header_warns_of_requests_without_it() {
     let imported =
         with_plugins("{name: rate-limiting, config: {hour: 5, limit_by: header, header_name: x-c}}", "");

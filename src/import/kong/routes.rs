@@ -1,6 +1,6 @@
 //! Writes one or more routes for each path of a Kong route, with priorities that reproduce Kong's precedence.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -60,14 +60,27 @@ impl<'a> Converter<'a> {
         assign_priorities(&mut written);
         self.close_invalid(&mut written);
 
+        self.warn_of_closed_routes(&written);
+        Ok(())
+    }
+
+    /// One warning for each cause, because a plugin of a service closes all of its routes.
+    fn warn_of_closed_routes(&mut self, written: &[Written<'_>]) {
+        let mut routes_by_blocker = BTreeMap::<&Note, Vec<String>>::new();
         for Written { draft, .. } in written {
-            for mut blocker in draft.blockers {
-                blocker.message +=
-                    &format!(" Route {} responds with 503 until you edit it.", draft.route["name"]);
-                self.warnings.push(blocker);
+            for blocker in BTreeSet::from_iter(&draft.blockers) {
+                routes_by_blocker.entry(blocker).or_default().push(draft.route["name"].to_string());
             }
         }
-        Ok(())
+
+        for (blocker, routes) in routes_by_blocker {
+            let mut warning = blocker.clone();
+            warning.message += &match routes.as_slice() {
+                [only] => format!(" Route {only} responds with 503 until you edit it."),
+                all => format!(" Routes {} respond with 503 until you edit them.", all.join(", ")),
+            };
+            self.warnings.push(warning);
+        }
     }
 
     /// `None`: Kong does not serve the route over HTTP.
