@@ -85,8 +85,10 @@ struct Inner {
     snapshot_version: u64,
     /// The versions that are read with a flipped bit, also through files that are already open.
     damaged_snapshots: BTreeSet<u64>,
-    /// The latency accumulated since this was last read.
+    /// The latency accumulated since this was last read, apart from `slower_ms`.
     owed_ns: u64,
+    /// The syncs and file reads since this was last read.
+    owed_operations: u64,
     counts: DiskCounts,
 }
 
@@ -114,6 +116,7 @@ impl SimDisk {
             snapshot_version: 0,
             damaged_snapshots: BTreeSet::new(),
             owed_ns: 0,
+            owed_operations: 0,
             counts: DiskCounts::default(),
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
@@ -334,13 +337,14 @@ impl Inner {
 
     /// Accounts for the latency of a file read.
     fn add_read_latency(&mut self) {
-        self.owed_ns += self.slower_ms * MS_NS;
+        self.owed_operations += 1;
     }
 
     fn synced(&mut self) {
         self.counts.syncs += 1;
         let (least, most) = self.sync_ms;
-        self.owed_ns += (self.random.within(least..=most) + self.slower_ms) * MS_NS;
+        self.owed_ns += self.random.within(least..=most) * MS_NS;
+        self.owed_operations += 1;
     }
 }
 

@@ -154,7 +154,7 @@ impl Domains for SimDomains {
             work();
             let has_synced = disk.sync_count() > syncs_before;
 
-            tokio::time::sleep(BLOCKING_TAKES + disk.take_owed()).await;
+            disk.wait_for_operations(BLOCKING_TAKES).await;
             while has_synced && disk.is_hung() {
                 tokio::time::sleep(HANG_POLL_INTERVAL).await;
             }

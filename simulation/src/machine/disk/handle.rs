@@ -31,9 +31,22 @@ impl DiskHandle {
         self.disk.inner().hangs > 0
     }
 
-    /// The latency of the operations since the last call.
-    pub fn take_owed(&self) -> Duration {
-        Duration::from_nanos(std::mem::take(&mut self.disk.inner().owed_ns))
+    /// Waits as long as the operations since the last call take.
+    ///
+    /// They have already run, but a real disk would begin them one by one. So a slow disk delays only those
+    /// that would begin before it recovers.
+    pub async fn wait_for_operations(&self, overhead: Duration) {
+        let latency = Duration::from_nanos(std::mem::take(&mut self.disk.inner().owed_ns));
+        let operations = std::mem::take(&mut self.disk.inner().owed_operations);
+
+        for _ in 0..operations {
+            let slower_ms = self.disk.inner().slower_ms;
+            if slower_ms == 0 {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(slower_ms)).await;
+        }
+        tokio::time::sleep(overhead + latency).await;
     }
 }
 

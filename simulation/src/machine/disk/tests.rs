@@ -1,3 +1,6 @@
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 use world::Disk;
 
 use super::*;
@@ -86,10 +89,9 @@ fn the_power_can_be_cut_in_the_middle_of_a_commit() {
 }
 
 #[test]
-fn full_and_failing_disks_return_errors_and_syncs_take_time() {
+fn full_and_failing_disks_return_errors() {
     let disk = disk();
     let handle = half_written(&disk);
-    handle.take_owed();
     disk.fill(true);
     let full = handle.write(Path::new("file"), b"x").expect_err("no room");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
@@ -98,10 +100,30 @@ fn full_and_failing_disks_return_errors_and_syncs_take_time() {
     handle.write(Path::new("file"), b"x").expect("this one passes");
     assert!(handle.write(Path::new("file"), b"y").is_err());
     assert_eq!(handle.read(Path::new("file")).expect("read"), Some(b"x".to_vec()));
-    disk.slow_down(1_000);
-    handle.take_owed();
-    handle.write(Path::new("file"), b"z").expect("slow");
-    assert!(handle.take_owed().as_millis() > 1_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_disk_delays_only_the_syncs_that_begin_before_it_recovers() {
+    for (recovers_after_ms, expected_s) in [(60_000, 5), (1_500, 2)] {
+        let disk = disk();
+        let handle = disk.attach();
+        let store = handle.store(Path::new("log")).expect("opened");
+        handle.wait_for_operations(Duration::ZERO).await;
+
+        disk.slow_down(1_000);
+        (0..5).for_each(|_| store.sync_data().expect("durable"));
+        let began = Instant::now();
+        let recover = async {
+            sleep(Duration::from_millis(recovers_after_ms)).await;
+            disk.slow_down(0);
+        };
+        let wait = async {
+            handle.wait_for_operations(Duration::ZERO).await;
+            began.elapsed()
+        };
+
+        assert_eq!(tokio::join!(wait, recover).0.as_secs(), expected_s);
+    }
 }
 
 /// A store that was synced full of ones. Then the sync of the twos failed, and another sync succeeded.
