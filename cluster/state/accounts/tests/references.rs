@@ -90,6 +90,7 @@ fn an_untouched_account_is_billed_under_the_last_edit_of_its_period() {
 
     let terms = Terms { plan: update("plan: pro").set.plan, limit: 5000, included: Some(1000) };
     let earlier = vec![EarlierTerms { terms, until: START + 5, billed: 300 }];
+    ledger.advance(FEBRUARY + 1);
     for _ in 0..130 {
         for id in &accounts {
             let row = ledger.accounts().usage_of(*id).expect("a row");
@@ -175,7 +176,9 @@ fn repeated_changes_of_a_tenant_keep_its_timeline_short() {
 
         let references = ledger.accounts().quotas.get(key.limit).and_then(|quota| quota.references.as_ref());
         let timeline = references.and_then(|references| references.earlier_settings.get(&key.tenant));
-        assert!(timeline.is_some_and(|timeline| timeline.0.len() <= 7), "{timeline:?}");
+        // Within its minute, a swept value stays for a period that may have been closed. That has its own bound.
+        let swept = ledger.accounts().replay.horizon.swept;
+        assert!(timeline.is_some_and(|timeline| timeline.since(swept).len() <= 7), "{timeline:?}");
     }
 }
 
