@@ -146,8 +146,9 @@ fn without_issuers_a_token_that_matches_no_key_is_rejected_and_not_recorded() {
 
     assert_fails(&cluster.run(&["revoke", "--token", "mistyped-secret"]), "no API key has this secret");
 
+    // A rejected request is recorded after its response.
+    cluster.wait(0, "/v1/audit", "recording it", |it| it.body.contains("POST /v1/revocations"));
     let [revocations, audit] = ["/v1/revocations", "/v1/audit"].map(|path| cluster.admin(0, path).body);
-    assert!(audit.contains("POST /v1/revocations"), "{audit}");
     for record in [revocations, audit, cluster.log(0)] {
         assert!(!record.contains("mistyped-secret"), "{record}");
     }
