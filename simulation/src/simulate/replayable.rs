@@ -37,9 +37,14 @@ impl Replayable {
             for charge in std::mem::take(&mut route.charges) {
                 let [real, simulated] = [written, &revision.document]
                     .map(|it| it.quota(charge.quota.as_str()).map(|quota| &quota.key));
-                let fixed = fixed_charge(written, route, &charge, usage).filter(|_| real == simulated);
+                if real != simulated {
+                    undercharged.insert(charge.quota.to_string());
+                    continue;
+                }
+
+                let fixed = fixed_charge(written, route, &charge, usage);
                 let costs = usage.costs.get(&(route.name.to_string(), charge.quota.to_string()));
-                if real != simulated || costs.is_some_and(|it| fixed.is_none() || it.start() != it.end()) {
+                if costs.is_some_and(|it| fixed.is_none() || it.start() != it.end()) {
                     undercharged.insert(charge.quota.to_string());
                 }
                 route.charges.extend(fixed);

@@ -122,7 +122,8 @@ fn unauthenticated_upstream(
 
 /// The model's own upstream, if the route serves the model only because it has no `meter.models`.
 fn implied_upstream<'m>(route: &Route, model: &'m Model) -> Option<&'m UpstreamName> {
-    model.upstream.as_ref().filter(|_| route.meter.iter().all(|meter| meter.models.is_empty()))
+    let lists_models = route.meter.iter().any(|meter| !meter.models.is_empty());
+    if lists_models { None } else { model.upstream.as_ref() }
 }
 
 fn unlisted_model(model: &Model, upstream: &UpstreamName, reason: &str) -> Finding {
