@@ -443,6 +443,11 @@ impl Authenticator {
         has_scopes && !keyring.is_paused(&key.name) && expires.is_none_or(|expires| now < expires)
     }
 
+    /// Whether `text` is the secret of an API key, also of one that has expired or was revoked.
+    pub fn is_key_secret(&self, text: &str) -> bool {
+        secret_scan::is_known(&(self.auth.keyring.load)(), text)
+    }
+
     /// Changes whenever API keys or revocations do.
     pub fn keyring_changed_at(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.auth.keyring.changed_at)

@@ -70,7 +70,8 @@ impl ExchangeObserver for DebugLog {
         let total_us = us(arrival.at.elapsed());
         let request_bytes = exchange.request_end.bytes();
         let request_body = exchange.request_body();
-        let rejection = exchange.rejection.as_ref().map(tracing::field::display);
+        let rejection = exchange.rejection.as_ref().map(|it| exchange.without_imported_keys(it.to_string()));
+        let rejection = rejection.as_ref().map(tracing::field::display);
         macro_rules! line {
             ($level:ident, $message:literal) => {
                 $level!(

@@ -6,12 +6,13 @@
 mod interruption;
 mod tcp;
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::Identity;
+use auth::{Identity, secret_scan};
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use message::body::{BodyError, RequestEnd};
@@ -22,6 +23,7 @@ use message::grpc_web::GrpcWebCall;
 use message::header_set::HeaderSet;
 use message::received::Arrival;
 use message::recorded_path::RecordedPath;
+use message::redaction::REDACTED;
 use message::rejection::{Fault, Rejection};
 use message::request_id::RequestId;
 use message::trace_context;
@@ -68,6 +70,8 @@ pub struct Observers {
     pub traces: Option<Arc<Tracer>>,
     /// Whether a credential is still valid: neither revoked nor deleted, and its tenant is not suspended.
     pub is_credential_valid: Box<dyn Fn(&Identity) -> bool + Send + Sync>,
+    /// Whether a string is the secret of one of the cluster's API keys.
+    pub is_key_secret: Box<dyn Fn(&str) -> bool + Send + Sync>,
     /// Changes whenever API keys or revocations do.
     pub keyring_changed_at: Arc<AtomicU64>,
     /// When a node that shuts down closes its remaining connections.
@@ -412,6 +416,12 @@ impl Exchange {
     pub fn has_keyring_changed(&mut self) -> bool {
         let changed_at = self.observers.keyring_changed_at.load(Ordering::Acquire);
         std::mem::replace(&mut self.keyring_checked_at, changed_at) != changed_at
+    }
+
+    /// For text that the client has chosen, when it is written to a log or a record. An imported key has no
+    /// form by which [`gateway_io::redactor`] could recognize it.
+    pub(crate) fn without_imported_keys<'t>(&self, text: impl Into<Cow<'t, str>>) -> Cow<'t, str> {
+        secret_scan::redact_imported(text.into(), REDACTED, &*self.observers.is_key_secret)
     }
 
     /// Whose share of a shared resource the request counts against. `None`: it matched no route.

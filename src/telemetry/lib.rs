@@ -88,6 +88,7 @@ pub fn observers(
         listeners.push(traces.clone());
     }
 
+    let keys = tokens.clone();
     let tokens = tokens.clone();
     let clock = world.clock.clone();
     Arc::new(Observers {
@@ -95,6 +96,7 @@ pub fn observers(
         listeners,
         traces,
         keyring_changed_at: tokens.keyring_changed_at(),
+        is_key_secret: Box::new(move |text| keys.is_key_secret(text)),
         is_credential_valid: Box::new(move |identity| {
             tokens.is_still_valid(identity, clock.wall())
                 && identity.tenant.as_ref().is_none_or(|tenant| tenants.suspension(tenant).is_none())

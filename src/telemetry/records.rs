@@ -291,7 +291,11 @@ impl Record {
         now: UnixMs,
     ) -> Self {
         let settings = settings::effects(exchange, node, tenants);
-        let path = if has_failed || !settings.is_empty() { Some(exchange.path.redacted()) } else { None };
+        let path = if has_failed || !settings.is_empty() {
+            Some(exchange.without_imported_keys(exchange.path.redacted()))
+        } else {
+            None
+        };
         let why = exchange.rejection.as_ref().map(|rejection| match rejection {
             // Its message has the path without redaction.
             Rejection::NoRoute { .. } => match exchange.tcp.as_deref() {
@@ -305,7 +309,7 @@ impl Record {
             Rejection::UpstreamUnreachable { .. } | Rejection::UpstreamBroken { .. } => {
                 rejection.to_string().chars().take(ADVICE_CHARS_MAX).collect()
             }
-            rejection => truncate(&rejection.to_string()),
+            rejection => truncate(&exchange.without_imported_keys(rejection.to_string())),
         });
 
         let violated = match &exchange.rejection {
@@ -329,7 +333,8 @@ impl Record {
             address: exchange.arrival.caller.peer.ip(),
             route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.newest_revision())),
             operation: validation.and_then(|validation| validation.operation.clone()),
-            violation: violation.map(|violation| truncate(&violation.detail)),
+            violation: violation
+                .map(|violation| truncate(&exchange.without_imported_keys(&*violation.detail))),
             tenant: exchange.tenant().cloned(),
             client: exchange.identity.as_ref().and_then(|identity| identity.client.clone()),
             upstream: exchange.upstream().cloned(),

@@ -430,6 +430,7 @@ mod tests {
                 listeners: vec![],
                 traces: None,
                 is_credential_valid: Box::new(move |_| is_valid),
+                is_key_secret: Box::new(|_| false),
                 keyring_changed_at: keyring_changed_at.clone(),
             };
             let caller = Arc::new(Caller::plain(([127, 0, 0, 1], 1).into()));

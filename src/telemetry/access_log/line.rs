@@ -92,11 +92,15 @@ impl Entry<'_> {
         json.field("upstream_us", exchange.attempts.waited.map(us));
         json.field("head_us", us(exchange.head_after));
         json.field("total_us", us(exchange.arrival.at.elapsed()));
-        json.string("user_agent", target.user_agent.as_ref().map(|it| shortened(it.as_bytes())).as_deref());
-        json.string("referer", self.referer().map(shortened).as_deref());
+        json.string(
+            "user_agent",
+            target.user_agent.as_ref().map(|it| self.shortened(it.as_bytes())).as_deref(),
+        );
+        json.string("referer", self.referer().map(|it| self.shortened(it)).as_deref());
 
         if !settings.headers.is_empty() {
-            let values = target.headers.iter().map(|value| value.as_ref().map(|it| shortened(it.as_bytes())));
+            let values =
+                target.headers.iter().map(|value| value.as_ref().map(|it| self.shortened(it.as_bytes())));
             json.field("headers", BTreeMap::from_iter(settings.headers.iter().zip(values)));
         }
         if let Some(id) = exchange.variables.as_ref().and_then(|variables| variables.kept_request_id.as_ref())
@@ -105,7 +109,8 @@ impl Entry<'_> {
         }
         if let Some(validation) = &exchange.validation {
             json.field("operation", validation.operation.as_deref());
-            json.field("violation", validation.violation.as_ref().map(|violation| &violation.detail));
+            let violation = validation.violation.as_ref();
+            json.field("violation", violation.map(|it| exchange.without_imported_keys(&*it.detail)));
         }
         if let Some(usage) = model_calls::usage(exchange) {
             json.field("usage", usage);
@@ -152,9 +157,10 @@ impl Entry<'_> {
         write_value(line, exchange.response_bytes);
 
         line.extend_from_slice(b" \"");
-        write_escaped(line, self.referer().unwrap_or(b"-"));
+        write_escaped(line, self.header(self.referer().unwrap_or(b"-")).as_bytes());
         line.extend_from_slice(b"\" \"");
-        write_escaped(line, target.user_agent.as_ref().map_or(b"-", HeaderValue::as_bytes));
+        let user_agent = self.header(target.user_agent.as_ref().map_or(b"-", HeaderValue::as_bytes));
+        write_escaped(line, user_agent.as_bytes());
         line.push(b'"');
     }
 
@@ -171,10 +177,20 @@ impl Entry<'_> {
     /// The path, with the query if queries are logged.
     fn path(&self) -> Cow<'_, str> {
         let uri = &self.target.uri;
-        match uri.query() {
+        self.exchange.without_imported_keys(match uri.query() {
             Some(query) if self.settings.query => Cow::Owned([uri.path(), query].join("?")),
             _ => Cow::Borrowed(uri.path()),
-        }
+        })
+    }
+
+    fn header<'v>(&self, value: &'v [u8]) -> Cow<'v, str> {
+        self.exchange.without_imported_keys(String::from_utf8_lossy(value))
+    }
+
+    /// A header's value for the JSON format. All clients share the queue, so none may write long lines.
+    fn shortened<'v>(&self, value: &'v [u8]) -> Cow<'v, str> {
+        const BYTES_MAX: usize = 1 << 10;
+        self.header(&value[..value.len().min(BYTES_MAX)])
     }
 }
 
@@ -187,12 +203,6 @@ fn address(exchange: &Exchange) -> Cow<'_, [u8]> {
     } else {
         Cow::Owned(message::caller::text_of(address).into_bytes())
     }
-}
-
-/// A header's value for the JSON format. All clients share the queue, so none may write long lines.
-fn shortened(value: &[u8]) -> Cow<'_, str> {
-    const BYTES_MAX: usize = 1 << 10;
-    String::from_utf8_lossy(&value[..value.len().min(BYTES_MAX)])
 }
 
 /// Appends fields to a JSON object that already has one. serde_json would scan the constant names for
@@ -321,6 +331,7 @@ mod tests {
     use crate::exchange::{Observers, ResponseEnd};
 
     const NOW: UnixMs = UnixMs(1_798_064_275_023);
+    const IMPORTED: &str = "sk_live_0123456789";
 
     fn target() -> Target {
         Target {
@@ -343,6 +354,7 @@ mod tests {
             listeners: Vec::new(),
             traces: None,
             is_credential_valid: Box::new(|_| true),
+            is_key_secret: Box::new(|text| text == IMPORTED),
             keyring_changed_at: Arc::default(),
             drain_deadline: Default::default(),
         });
@@ -401,8 +413,9 @@ mod tests {
 
     #[test]
     fn no_field_of_a_line_has_a_key_or_a_token() {
-        let key = format!("qg_{}", "a2".repeat(20));
-        for format in [AccessLogFormat::Json, AccessLogFormat::Combined] {
+        let generated = format!("qg_{}", "a2".repeat(20));
+        let formats = [AccessLogFormat::Json, AccessLogFormat::Combined];
+        for (format, key) in formats.into_iter().flat_map(|it| [(it, generated.as_str()), (it, IMPORTED)]) {
             let target = Target {
                 uri: format!("/v1/{key}/orders").parse().expect("a URI"),
                 referer: Some(HeaderValue::from_static("/login/eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2ln")),

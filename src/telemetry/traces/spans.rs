@@ -87,7 +87,8 @@ pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> 
             }
             StepKind::Attempt(attempt) => {
                 attempts += 1;
-                let mut span = client_span(attempt, exchange.upstream(), attempts - 1);
+                let path = exchange.without_imported_keys(&attempt.path);
+                let mut span = client_span(attempt, &path, exchange.upstream(), attempts - 1);
                 // Earlier attempts of a metered request were never sent.
                 if attempts == exchange.attempts.count
                     && let Some(call) = ModelCall::of(exchange)
@@ -129,12 +130,15 @@ fn server_span(trace: &Trace, exchange: &Exchange) -> Span {
         let host = request.host.as_ref();
         attributes.extend([
             ("url.scheme", Some(request.scheme.as_str().into())),
-            ("url.path", Some(request.path.as_str().into())),
+            ("url.path", Some(exchange.without_imported_keys(&request.path).into())),
             ("client.address", Some(request.client.to_string().into())),
             ("server.address", host.map(address)),
             ("server.port", host.map(|host| host.port_u16().unwrap_or(request.scheme.port()).into())),
             ("network.protocol.version", Some(protocol_version(request.version).into())),
-            ("user_agent.original", request.user_agent.as_deref().map(Value::from)),
+            (
+                "user_agent.original",
+                request.user_agent.as_ref().map(|it| exchange.without_imported_keys(it).into()),
+            ),
         ]);
     }
 
@@ -148,14 +152,15 @@ fn server_span(trace: &Trace, exchange: &Exchange) -> Span {
     Span { name, kind: SERVER, attributes, error }
 }
 
-fn client_span(attempt: &Attempt, upstream: Option<&UpstreamName>, resends: u32) -> Span {
+/// `path` is that of the attempt, after redaction.
+fn client_span(attempt: &Attempt, path: &str, upstream: Option<&UpstreamName>, resends: u32) -> Span {
     let (name, mut attributes) = method(&attempt.method);
     let peer = attempt.endpoint.parse::<Authority>().ok();
     let server = attempt.host.as_ref().or(peer.as_ref());
     let port = peer.as_ref().and_then(Authority::port_u16).map(Value::from);
     let authority = server.map_or(&*attempt.endpoint, Authority::as_str);
     attributes.extend([
-        ("url.full", Some(format!("{}://{authority}{}", attempt.scheme.as_str(), attempt.path).into())),
+        ("url.full", Some(format!("{}://{authority}{path}", attempt.scheme.as_str()).into())),
         ("server.address", server.map(address)),
         ("server.port", port.clone()),
         ("network.peer.address", peer.as_ref().map(address)),
@@ -255,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_client_span_names_the_server_and_its_address_separately() {
-        let span = client_span(&attempt(), None, 1);
+        let span = client_span(&attempt(), "/orders/7", None, 1);
         assert_eq!(span.name, "GET");
         assert_eq!(value(&span, "url.full"), "https://shop.test/orders/7");
         assert_eq!(value(&span, "server.address"), "shop.test");
@@ -272,7 +277,7 @@ mod tests {
             (Some(Err("timeout")), Some("timeout")),
             (None, None),
         ] {
-            assert_eq!(client_span(&Attempt { result, ..attempt() }, None, 0).error.as_deref(), error);
+            assert_eq!(client_span(&Attempt { result, ..attempt() }, "/", None, 0).error.as_deref(), error);
         }
     }
 
@@ -283,7 +288,8 @@ mod tests {
 
     #[test]
     fn an_unknown_method_does_not_name_a_span() {
-        let span = client_span(&Attempt { method: "PURGE".parse().expect("a method"), ..attempt() }, None, 0);
+        let span =
+            client_span(&Attempt { method: "PURGE".parse().expect("a method"), ..attempt() }, "/", None, 0);
         assert_eq!(span.name, "HTTP");
         assert_eq!(value(&span, "http.request.method"), "_OTHER");
         assert_eq!(value(&span, "http.request.method_original"), "PURGE");

@@ -429,6 +429,7 @@ async fn a_403_is_recorded_with_the_tenant_of_its_token() {
         listeners: vec![tenants.clone()],
         traces: None,
         is_credential_valid: Box::new(|_| false),
+        is_key_secret: Box::new(|_| false),
         keyring_changed_at: Arc::default(),
     });
     let mut client = Client::of(Arc::new(gateway), net, telemetry, PortSettings::default()).await;

@@ -82,6 +82,7 @@ async fn an_exchange_records_its_endpoint_attempts_and_byte_counts() {
         listeners: vec![notes.clone()],
         traces: None,
         is_credential_valid: Box::new(|_| true),
+        is_key_secret: Box::new(|_| false),
         keyring_changed_at: Arc::default(),
     });
     let mut client = Client::of(Arc::new(gateway), net, telemetry, PortSettings::default()).await;

@@ -137,6 +137,7 @@ impl Fixture {
             listeners: vec![log.clone()],
             traces: None,
             is_credential_valid: Box::new(|_| true),
+            is_key_secret: Box::new(|_| false),
             keyring_changed_at: Arc::default(),
         });
         let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");

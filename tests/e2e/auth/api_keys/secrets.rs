@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{GATEWAY, run};
-use crate::support::{Cluster, assert_fails, request};
+use crate::support::{Cluster, Upstream, assert_fails, request, until_decided, wait_until};
 
 const IMPORTED: &str = "sk_live_0123456789abcdefghij";
 const JWT: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl";
@@ -136,6 +136,34 @@ fn a_secret_in_any_field_of_any_operation_reaches_no_log_record_or_backup() {
     for random_part in [&generated[3..], &IMPORTED[8..], &JWT[21..]] {
         assert!(!shown.contains(random_part) && !cluster.log(0).contains(random_part));
         assert_eq!(files_with(cluster.folder.path(), random_part), [""; 0]);
+    }
+}
+
+#[test]
+fn an_imported_secret_in_a_path_reaches_no_log_or_trace() {
+    // given a node that logs and traces every request, and a secret that looks like ordinary words
+    const WORDS: &str = "correct-horse-battery";
+    let collector = Upstream::responding("{}");
+    let traces = format!("traces: {{url: \"http://{}/v1/traces\", sample_rate: 100%}}\n", collector.address);
+    let cluster = Cluster::start_with(1, GATEWAY, &format!("access_log: {{file: access.log}}\n{traces}"));
+    let import = json!({"name": "old", "key": WORDS, "scopes": ["orders"]}).to_string();
+    assert_eq!(
+        request(cluster.nodes[0].admin, "POST", "/v1/keys", &[], &import).expect("it runs").status,
+        200
+    );
+
+    // when it is in the path of a rejected and of a forwarded request
+    assert_eq!(cluster.get(0, &format!("/nowhere/{WORDS}"), None).status, 404);
+    assert_eq!(until_decided(|| cluster.get(0, &format!("/orders/{WORDS}/7"), Some(WORDS))).status, 200);
+
+    // then each record has the path without it
+    let access_log = || fs::read_to_string(cluster.folder.path().join("access.log")).unwrap_or_default();
+    let spans = || collector.requests().concat();
+    wait_until("both are recorded", || {
+        access_log().contains("/orders/.../7") && spans().contains("url.full")
+    });
+    for records in [access_log(), spans(), cluster.admin(0, "/v1/requests").body] {
+        assert!(records.contains("/nowhere/...") && !records.contains(WORDS), "{records}");
     }
 }
 
