@@ -61,11 +61,16 @@ impl ClientConduct<'_> {
 
     /// For a broken connection, or a response that [is an error](is_error).
     pub fn cause_of_error(&self, now: Instant) -> Cause {
-        let is_clients = matches!(self.upload.result(), Some(Err(_)))
-            || self.upload.waits().current(now) >= UPLOAD_PAUSE_MAX
-            || self.deadline.is_some_and(|deadline| deadline.is_near(now))
-            || self.stalls.total(now) >= STALL_MAX;
+        let is_clients = self.has_given_up(now) || self.upload.waits().current(now) >= UPLOAD_PAUSE_MAX;
         if is_clients { Cause::Client } else { Cause::Upstream }
+    }
+
+    /// Whether the client has aborted its upload, has reached its deadline or has stopped reading. A stream
+    /// that is only idle has not given up.
+    pub fn has_given_up(&self, now: Instant) -> bool {
+        matches!(self.upload.result(), Some(Err(_)))
+            || self.deadline.is_some_and(|deadline| deadline.is_near(now))
+            || self.stalls.total(now) >= STALL_MAX
     }
 }
 

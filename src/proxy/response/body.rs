@@ -55,10 +55,10 @@ impl BodySource {
         std::mem::replace(self, Self::Local(None))
     }
 
-    fn report_cost(&self, exchange: &mut Exchange) {
+    fn report_cost(&self, exchange: &mut Exchange, end: ResponseEnd, sent_bytes: u64) {
         match self {
-            Self::Compressed(body) => body.source().report_cost(exchange),
-            Self::Costed(body) => body.report(exchange),
+            Self::Compressed(body) => body.source().report_cost(exchange, end, sent_bytes),
+            Self::Costed(body) => body.report(exchange, end, sent_bytes),
             _ => {}
         }
     }
@@ -283,7 +283,7 @@ impl ResponseBody {
                 if is_cut {
                     settlement.set_cut_by_shutdown();
                 }
-                self.content.report_cost(&mut exchange);
+                self.content.report_cost(&mut exchange, how, self.bytes);
             }
             exchange.ended(how, self.bytes);
         }

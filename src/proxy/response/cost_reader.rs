@@ -12,7 +12,7 @@ use message::body_buffer::BodyBuffer;
 use message::stopwatch::Stopwatch;
 use quota::cost::{Measurement, ResponseMeter};
 use router::charging::settlement::Transfer;
-use telemetry::exchange::Exchange;
+use telemetry::exchange::{Exchange, ResponseEnd};
 use tokio::time::{Instant, timeout_at};
 
 pub(super) struct CostReader<B> {
@@ -67,12 +67,17 @@ impl<B: Body> CostReader<B> {
     }
 
     /// Settles the costs from what has been read so far.
-    pub(super) fn report(&self, exchange: &mut Exchange) {
+    ///
+    /// - `sent_bytes`: how much of the body the client was sent.
+    pub(super) fn report(&self, exchange: &mut Exchange, end: ResponseEnd, sent_bytes: u64) {
         let cause = exchange.cause_of_broken_body(self.stalls);
+        let stalls = if self.is_source_complete { None } else { Some(self.stalls) };
+        let is_cancelled_after_data = sent_bytes > 0 && exchange.is_cancelled_by_client(end, stalls);
         let Some(settlement) = &mut exchange.settlement else { return };
 
         let measurement = self.meter.as_ref().map(|meter| meter.measurement());
-        settlement.on_body(self.trailers.as_ref(), measurement, Transfer { cause, ..self.transfer });
+        let transfer = Transfer { cause, is_cancelled_after_data, ..self.transfer };
+        settlement.on_body(self.trailers.as_ref(), measurement, transfer);
     }
 
     pub(super) fn source(&self) -> &B {

@@ -270,7 +270,9 @@ impl Settlement {
         let is_cost_optional = self.is_cost_optional;
         let measurement = measurement.as_ref();
         let failure = self.delivered_before_failure(measurement, transfer);
-        self.settle(Stage::End(Evidence { trailers, measurement, is_cost_optional }), failure);
+        let is_cancelled_after_data = transfer.is_cancelled_after_data;
+        let evidence = Evidence { trailers, measurement, is_cost_optional, is_cancelled_after_data };
+        self.settle(Stage::End(evidence), failure);
     }
 
     /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay

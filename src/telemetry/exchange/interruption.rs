@@ -10,6 +10,7 @@ use router::charging::settlement::Delivery;
 use tokio::time::Instant;
 
 use super::{Exchange, ResponseEnd};
+use crate::settings::Stall;
 
 /// Takes over an exchange that cannot be settled yet, because [`Attempts::cause`](super::Attempts::cause) may
 /// still change. The exchange ends when its new owner drops it.
@@ -70,6 +71,28 @@ impl Exchange {
             return Cause::Client;
         }
         client.cause_of_error(now)
+    }
+
+    /// Whether the client has kept the upstream from finishing a response body that ends now.
+    ///
+    /// - `stalls`: the waits for the client to read the body. `None` if the upstream has sent all of it, which
+    ///   it may have done early because the client gave up.
+    pub fn is_cancelled_by_client(&self, end: ResponseEnd, stalls: Option<Stopwatch>) -> bool {
+        if end == ResponseEnd::SlotExpired || self.is_past_drain_timeout() {
+            return false;
+        }
+
+        let client = ClientConduct {
+            upload: &self.request_end,
+            deadline: self.client_deadline,
+            stalls: stalls.unwrap_or_default(),
+        };
+        match (end, self.stall) {
+            (_, Some(Stall::Upload)) => false,
+            (ResponseEnd::ClientLeft | ResponseEnd::Revoked, _) if stalls.is_some() => true,
+            (_, Some(Stall::ResponseBody)) => self.cause_of_broken_body(client.stalls) == Cause::Client,
+            _ => client.has_given_up(Instant::now()),
+        }
     }
 
     /// Settles what the end of the exchange decides, or hands the exchange over. `self` is then an unrecorded

@@ -7,11 +7,12 @@
 //! the cost was read                              the cost          0
 //! the client gives up (see `abandoned.rs`)       the cost          0
 //! no cost, or the response broke off             up to the cost    up to the rest of the reservation
+//! no cost header, and the client saw no end      up to the reservation, which is used or lost
 //! ```
 //!
 //! A late cost may be waived unless the response was delivered, or the client has cut it.
 
-use config::cost::{Cost, OnDisconnect};
+use config::cost::{Cost, LateCost, OnDisconnect, Settle};
 use config::quota::{Quota, QuotaKind};
 use config::route::Route;
 
@@ -56,7 +57,13 @@ impl Booking {
         let nothing = Self { reserved: price.reservation.max, ..Self::default() };
         let may_be_used = is_sent || is_fixed;
         let may_be_waived = !is_fixed && !refunds.is_empty();
-        let unknown = Self::unknown(price, may_be_used, may_be_waived);
+        let mut unknown = Self::unknown(price, may_be_used, may_be_waived);
+
+        // The gateway still expects a trailer, and bills the reservation if the client is why none arrives.
+        let has_seen_end = matches!(trace.end, RequestEnd::Responded { .. });
+        if is_sent && !has_seen_end && price.cost.is_none() && is_settled_by_header(cost) {
+            unknown.used.max = price.reservation.max;
+        }
 
         if abandoned::is_billed_in_full(history, trace, route, cost) {
             return unknown.delivered(trace, price);
@@ -188,6 +195,10 @@ impl Booking {
             counted: self.counted.min(other.counted),
         }
     }
+}
+
+fn is_settled_by_header(cost: &Cost) -> bool {
+    matches!(cost, Cost::Late(LateCost { settle: Settle::Header(_), .. }))
 }
 
 /// The smaller of a request's true cost and its reservation.

@@ -3,6 +3,9 @@
 //! Used and lost amounts both count against the limit, but only used ones are billed. A cost that the
 //! upstream may have incurred without reporting it is lost, so neither the budget nor the bill is ever too
 //! high. A loss that the client has not caused is then waived: see [`super::waiver`].
+//!
+//! The exception is a stream that its client cancels after it has received data. The cost trailer then never
+//! arrives, so the reservation is billed. Otherwise every stream could be had for free.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -44,6 +47,8 @@ pub(super) struct Evidence<'e> {
     pub(super) measurement: Option<&'e Measurement>,
     /// Whether a cost that is not reported is 0; see [`is_cost_optional`].
     pub(super) is_cost_optional: bool,
+    /// See [`Transfer::is_cancelled_after_data`](super::Transfer::is_cancelled_after_data).
+    pub(super) is_cancelled_after_data: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +151,12 @@ impl Bill {
 
         if bill == missing && evidence.is_cost_optional {
             return Ok(Some(Self::REFUND));
+        }
+
+        // A meter has seen what was delivered, and its reservation is a model's worst case.
+        let awaits_trailer = bill == missing && matches!(cost.source, CostSource::Header { .. });
+        if awaits_trailer && evidence.is_cancelled_after_data {
+            return Ok(Some(Self::charged(reserved)));
         }
         Ok(Some(bill))
     }
@@ -318,6 +329,25 @@ mod tests {
             assert_eq!(bill(&by_header("requests"), head(delivery)), late, "{delivery:?}");
             assert_eq!(bill(&rule(CostSource::Slot, "requests"), head(delivery)), None, "{delivery:?}");
         }
+    }
+
+    #[test]
+    fn a_cancelled_stream_is_billed_its_reservation_unless_more_is_known() {
+        let cancelled = Evidence { is_cancelled_after_data: true, ..Evidence::default() };
+        let seven = fields("x-cost", &["7"]);
+        let deadline_exceeded = fields("grpc-status", &["4"]);
+
+        for (evidence, expected) in [
+            (cancelled, (RESERVED, 0, Charged)),
+            (Evidence { trailers: Some(&deadline_exceeded), ..cancelled }, (RESERVED, 0, Charged)),
+            (Evidence { trailers: Some(&seven), ..cancelled }, (7, 0, Charged)),
+            (Evidence { is_cost_optional: true, ..cancelled }, (0, 0, Refunded)),
+        ] {
+            assert_eq!(bill(&by_header("requests"), Stage::End(evidence)), Some(expected), "{evidence:?}");
+        }
+
+        let metered = bill(&rule(CostSource::Meter, "tokens"), Stage::End(cancelled));
+        assert_eq!(metered, Some((0, RESERVED, CostMissing)));
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub struct Transfer {
     pub is_broken: bool,
     /// Who is responsible if it has failed.
     pub cause: Cause,
+    /// The client has received data, and has then kept the upstream from finishing.
+    pub is_cancelled_after_data: bool,
 }
 
 impl Settlement {
@@ -96,7 +98,7 @@ mod tests {
         settlement.has_refunds = true;
 
         for (cause, is_waived) in [(Cause::Upstream, true), (Cause::Client, false)] {
-            let transfer = Transfer { has_data: true, is_broken: true, cause };
+            let transfer = Transfer { has_data: true, is_broken: true, cause, ..Transfer::default() };
             assert_eq!(settlement.delivered_before_failure(None, transfer).is_some(), is_waived);
         }
     }

@@ -88,10 +88,11 @@ async fn a_disconnect_does_not_avoid_a_late_cost() {
     let before_head: Script = |_, _| UpstreamAction::RespondAfter(SECOND, COSTS_3);
     let during_body: Script = |_, _| UpstreamAction::Pieces(STREAM_COSTS_3);
     let before_both: Script = |_, _| UpstreamAction::Pieces(LATE_STREAM_COSTS_3);
-    for script in [before_head, during_body, before_both] {
+    for (script, cancelled) in [(before_head, [0, 8, 0]), (during_body, [8, 0, 0]), (before_both, [0, 8, 0])]
+    {
         for (route, expected) in [
             (LATE.to_owned(), [3, 0, 0]),
-            (format!("{LATE}, on_disconnect: cancel"), [0, 8, 0]),
+            (format!("{LATE}, on_disconnect: cancel"), cancelled),
             (FIXED.to_owned(), [5, 0, 0]),
         ] {
             let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {route}"), script).await;
@@ -100,6 +101,37 @@ async fn a_disconnect_does_not_avoid_a_late_cost() {
             let log = fixture.log();
             assert_matches!(&log[..], [line] if line.contains("client-left"));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_its_client_ends_after_data_is_billed_its_reservation() {
+    const WITHOUT_COST: &[&str] = &[STREAM_COSTS_3[0], STREAM_COSTS_3[1], "0\r\n\r\n"];
+    let endless: Script = |_, _| UpstreamAction::Respond(STREAM_COSTS_3[0]);
+    let without_cost: Script = |_, _| UpstreamAction::Pieces(WITHOUT_COST);
+    let with_deadline = GET.replacen("\r\n", "\r\nconnect-timeout-ms: 100\r\n", 1);
+    let (billed, lost) = ([8, 0, 0], [0, 8, 0]);
+
+    let cases = [
+        ("the upstream is silent after a disconnect", GET, "", endless, true, billed),
+        ("the upstream is silent for a patient client", GET, "", endless, false, lost),
+        ("the upstream omits the cost after a disconnect", GET, "", without_cost, true, lost),
+        (
+            "the upstream stops at the deadline",
+            &with_deadline,
+            ", on_disconnect: cancel",
+            without_cost,
+            false,
+            billed,
+        ),
+    ];
+    for (case, request, keys, script, disconnects, expected) in cases {
+        let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}{keys}"), script).await;
+        let client = fixture.begin(request).await;
+        if disconnects {
+            drop(client);
+        }
+        assert_eq!(fixture.booked().await, expected, "{case}");
     }
 }
 
