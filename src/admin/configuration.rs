@@ -237,6 +237,7 @@ pub async fn apply(
     let is_parsed = is_parsed(&headers);
     // Plain YAML names key files on this node, but a team cannot change keys.
     let keeps_keys = is_parsed || principal.team.is_some();
+    let is_from_controller = admin.controller.is_some() && principal.name == api::config::CONTROLLER_NAME;
 
     let view = admin.replica.view();
     let read = move || {
@@ -247,8 +248,8 @@ pub async fn apply(
                  below operator. Nothing was changed. Run `quorumgate show` as an operator, and edit that.",
             ));
         }
-        let secret_warning = misplaced_secrets::in_configuration(&view.keyring, &body);
         let mut source = VerifiedSource::from_request(body, is_parsed)?;
+        let secret_warning = misplaced_secrets::check_configuration(&view, &source, is_from_controller)?;
         if keeps_keys {
             source.keep_active_keys(&view);
         }

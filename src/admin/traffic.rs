@@ -11,8 +11,7 @@ use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use config::redaction::REDACTED;
-use gateway_io::redactor;
+use state::keyring::Keyring;
 
 use super::AdminState;
 use super::access::Principal;
@@ -23,7 +22,8 @@ pub async fn routes(
     Query(query): Query<RoutesQuery>,
 ) -> Json<RouteList> {
     let mut list = state.monitor.routes(&query).await;
-    list.routes.iter_mut().for_each(redact_path);
+    let view = state.replica.view();
+    list.routes.iter_mut().for_each(|route| redact_path(&view.keyring, route));
     Json(list)
 }
 
@@ -37,16 +37,17 @@ pub async fn route(
     let mut details = state.monitor.route(&name, hides_secrets).await.ok_or_else(unknown)?;
 
     if hides_secrets {
-        details.configuration = secret_scan::redact(&state.replica.view().keyring, &details.configuration);
-        redact_path(&mut details.traffic);
+        let view = state.replica.view();
+        details.configuration = secret_scan::redact(&view.keyring, &details.configuration);
+        redact_path(&view.keyring, &mut details.traffic);
     }
     Ok(Json(details))
 }
 
 /// The path of a webhook's route may contain an API key.
-fn redact_path(route: &mut RouteTraffic) {
+fn redact_path(keyring: &Keyring, route: &mut RouteTraffic) {
     if let Some(path) = &mut route.path {
-        *path = redactor::redact(path, REDACTED).into_owned();
+        *path = secret_scan::redact(keyring, path);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Rejects a change that has the secret of an API key, an operator's token or a JWT in place of a name or a
 //! value. The audit trail and the Raft log would keep it, and every viewer could read it.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use api::{BodyContent, Description};
@@ -13,8 +14,10 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;
 use state::keyring::{Keyring, RevocationScope};
+use state::revisions::RevisionNote;
 use state::view::View;
 
+use crate::configuration::source::VerifiedSource;
 use crate::offload::Lane;
 use crate::rejection::AdminRejection;
 use crate::{AdminState, known_tenants};
@@ -36,7 +39,7 @@ pub async fn check(
 ) -> Result<Option<AdminRejection>, AdminRejection> {
     let view = admin.replica.view();
     let target = percent_decode_str(&uri.to_string()).decode_utf8_lossy().into_owned();
-    // A route may have to send a key to its upstream, so a configuration only gets a warning.
+    // A configuration may have the secrets of other services. See `check_configuration`.
     let body = if operation.body_content == BodyContent::Configuration { Bytes::new() } else { body };
 
     let is_large = body.len() > Description::DEFAULT_BODY_BYTES_MAX;
@@ -144,18 +147,61 @@ fn reject_jwt(view: &View, text: &str) -> Option<AdminRejection> {
     ))
 }
 
-/// A warning for a gateway configuration that has the secret of one of the cluster's keys or operators.
-pub fn in_configuration(keyring: &Keyring, text: &str) -> Option<String> {
-    let is_known = |secret: &&str| {
+/// Returns a warning if a configuration has one of the cluster's own secrets, but must be accepted: an earlier
+/// revision has stored the secret already, or it is an example in a contract.
+///
+/// # Errors
+/// The configuration would store such a secret. That is no error for the Kubernetes controller, because the
+/// object of one namespace would then block the changes of all others.
+pub fn check_configuration(
+    view: &View,
+    source: &VerifiedSource,
+    is_from_controller: bool,
+) -> Result<Option<String>, AdminRejection> {
+    let keyring = &view.keyring;
+    let text = source.text().map_or_else(|| source.document().to_canonical_json().into(), Cow::Borrowed);
+    let secrets = Vec::from_iter(own_secrets(keyring, &text));
+
+    if !is_from_controller && let Some(secret) = first_unstored(view, secrets.clone()) {
+        return Err(AdminRejection::invalid(format!(
+            "The configuration has {}, which operators, teams and backups would reveal. Nothing was changed, \
+             and the secret was not recorded. Remove it, also from comments. If an upstream needs it, keep it \
+             in a file, as the upstream's `credential`.",
+            describe(keyring, secret)
+        )));
+    }
+
+    let in_contracts = source.contracts().iter().flat_map(|contract| own_secrets(keyring, contract));
+    Ok(secrets.into_iter().chain(in_contracts).next().map(|secret| {
+        format!(
+            "The configuration has {}, which operators and teams can read in its history. Replace that \
+             secret, and keep the new one in a file, as in an upstream's `credential`.",
+            describe(keyring, secret)
+        )
+    }))
+}
+
+/// The tokens of the cluster's operators in `text`, and the secrets of its API keys unless they are revoked.
+fn own_secrets<'t>(keyring: &Keyring, text: &'t str) -> impl Iterator<Item = &'t str> {
+    secret_scan::find(keyring, text).into_iter().filter(|secret| {
         let hash = api_key::hash(secret);
-        keyring.find(&hash).is_some() || keyring.find_operator(&hash).is_some()
-    };
-    let secret = secret_scan::find(keyring, text).into_iter().find(is_known)?;
-    Some(format!(
-        "The configuration has {}, which operators and teams can read in its history. Replace that secret, \
-         and keep the new one in a file, as in an upstream's `credential`.",
-        describe(keyring, secret)
-    ))
+        keyring.find_operator(&hash).is_some()
+            || (keyring.find(&hash).is_some() && !keyring.is_revoked(&hash))
+    })
+}
+
+/// One of `secrets` that no revision has. Otherwise a provisioner could block every change, by importing a
+/// route's name as a secret.
+fn first_unstored<'t>(view: &View, mut secrets: Vec<&'t str>) -> Option<&'t str> {
+    for revision in view.history.iter().rev() {
+        if secrets.is_empty() {
+            break;
+        }
+        let json = revision.json();
+        let yaml = revision.note.as_deref().and_then(RevisionNote::yaml).unwrap_or_default();
+        secrets.retain(|secret| !json.contains(secret) && !yaml.contains(secret));
+    }
+    secrets.first().copied()
 }
 
 fn describe(keyring: &Keyring, secret: &str) -> String {

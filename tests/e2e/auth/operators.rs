@@ -56,17 +56,17 @@ fn wait_for_audit(cluster: &Cluster, text: &str) -> String {
 
 #[test]
 fn only_a_role_that_can_apply_a_configuration_reads_its_secrets() {
-    // given an upstream's secret in a header, and an owner's token in a comment and in a response
+    // given an upstream's secret in a header, and another cluster's API key in a comment and in a response
     let mut cluster = Cluster::start(1, GATEWAY);
     let https = enable_remote_admin(&mut cluster, "", "");
     let add = |role: &str| ok(&cluster.run(&["operator", "add", role, "--role", role]));
-    let owner = add("owner");
+    let key = format!("qg_{}", "a2".repeat(20));
     cluster.activate(&format!(
-        "# {owner}
+        "# {key}
 upstreams: {{shop: {{endpoints: '127.0.0.1:1'}}}}
 routes:
   - {{name: a, match: {{path: /a}}, upstream: shop, access: public, headers: {{request: {{set: {{x-key: hunter2}}}}}}}}
-  - {{name: b, match: {{path: /b}}, respond: {{status: 200, body: {owner}}}, access: public}}"
+  - {{name: b, match: {{path: /b}}, respond: {{status: 200, body: {key}}}, access: public}}"
     ));
 
     for (role, is_visible) in [("viewer", false), ("billing", false), ("operator", true)] {
@@ -74,7 +74,7 @@ routes:
         let shown = ok(&remote(&cluster, https, &add(role), &["show"]));
 
         // then a redacted configuration cannot replace the real one
-        assert_eq!([owner.as_str(), "hunter2"].map(|it| shown.contains(it)), [is_visible; 2], "{shown}");
+        assert_eq!([key.as_str(), "hunter2"].map(|it| shown.contains(it)), [is_visible; 2], "{shown}");
         if !is_visible {
             assert_fails(&cluster.apply(&shown), "placeholders instead of its secrets");
         }

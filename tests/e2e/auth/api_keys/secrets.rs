@@ -77,7 +77,7 @@ fn probes(document: &Value, path: &str, operation: &Value, secret: &str) -> Vec<
     let names = parameters.filter(|it| it["in"] == "query").filter_map(|it| it["name"].as_str());
     probes.extend(names.map(|name| probe(format!("{target}?{name}={secret}"), String::new())));
 
-    // A configuration is stored as it is. Another test covers its warning.
+    // Another test covers a configuration.
     let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
     if schema.is_object() && operation["operationId"] != "applyConfig" {
         let mut bodies = Vec::from_iter(bodies(document, schema, secret).iter().map(Value::to_string));
@@ -168,14 +168,31 @@ fn an_imported_secret_in_a_path_reaches_no_log_or_trace() {
 }
 
 #[test]
-fn a_configuration_with_a_secret_gets_a_warning() {
+fn a_configuration_stores_no_new_secret_of_the_cluster() {
+    // given a secret that was imported after a revision had stored it
     let cluster = Cluster::start(1, GATEWAY);
-    let (secret, _) = run(&cluster, "key create ci");
+    let with_comment = |text: &str, limit| format!("{GATEWAY}# {text}\n").replace("1000", limit);
+    cluster.activate(&with_comment(IMPORTED, "2000"));
+    let import = json!({"name": "old", "key": IMPORTED}).to_string();
+    assert_eq!(
+        request(cluster.nodes[0].admin, "POST", "/v1/keys", &[], &import).expect("it runs").status,
+        200
+    );
 
-    let applied = cluster.apply(&format!("{GATEWAY}# {secret}\n").replace("1000", "2000"));
-
+    // then it blocks no change
+    let applied = cluster.apply(&with_comment(IMPORTED, "3000"));
     let warnings = String::from_utf8_lossy(&applied.stderr);
-    assert!(applied.status.success() && warnings.contains("the secret of API key ci"), "{applied:?}");
+    assert!(applied.status.success() && warnings.contains("the secret of API key old"), "{applied:?}");
+
+    // but any other secret does
+    for (command, described) in [
+        ("key create ci", "the secret of API key ci"),
+        ("operator add anna --role owner", "the token of operator anna"),
+    ] {
+        let (secret, _) = run(&cluster, command);
+        assert_fails(&cluster.apply(&with_comment(&format!("{IMPORTED} {secret}"), "4000")), described);
+        assert!(!run(&cluster, "show").0.contains(&secret));
+    }
 }
 
 #[test]
