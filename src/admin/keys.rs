@@ -36,7 +36,7 @@ use super::access::{Principal, provisioner};
 use super::extract::{JsonBody, later, optional_duration, reject_misspelled_filters};
 use super::offload::Lane;
 use super::rejection::AdminRejection;
-use super::{AdminState, time};
+use super::{AdminState, data_loss, time};
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate key list`.";
 /// A shorter secret could be guessed.
@@ -103,15 +103,16 @@ pub async fn create(
     if request.migrate && stored.is_some() {
         return Ok(Json(KeySecret { name: request.name, key: secret, warnings, ..KeySecret::default() }));
     }
-    if request.key.is_some() || request.sha256.is_some() {
-        revoked_secrets::check(&principal, &view, std::slice::from_ref(&key), request.allow_data_loss)?;
-    }
+
+    let mut losses = Vec::from_iter(revoked_secrets::loss(&principal, &view, std::slice::from_ref(&key))?);
     let accounts = admin.monitor.accounts();
-    if !request.allow_data_loss && reused_names::can_be_inherited(&accounts) {
+    if reused_names::can_be_inherited(&accounts) {
         let view = Arc::clone(&view);
         let keys = [key.clone()];
-        admin.offload.run(Lane::Configuration, move || reused_names::check(&view, &accounts, &keys)).await?;
+        let search = move || Ok(reused_names::loss(&view, &accounts, &keys));
+        losses.extend(admin.offload.run(Lane::Configuration, search).await?);
     }
+    data_loss::check(losses, request.allow_data_loss)?;
 
     let patch = KeyPatch { limits: request.limits, models: Some(request.models), ..KeyPatch::default() };
     let update = settings::read(&view, &patch, &KeySettings::default()).map_err(AdminRejection::invalid)?;

@@ -15,6 +15,7 @@ mod connection;
 mod console;
 mod contracts;
 mod cookie_key;
+mod data_loss;
 mod drain;
 mod endpoint_sets;
 mod events;

@@ -28,8 +28,9 @@ use state::view::View;
 pub use self::list::list;
 use super::AdminState;
 use super::access::{Principal, provisioner};
+use super::data_loss::{self, Loss};
 use super::extract::JsonBody;
-use super::rejection::{ALLOW_DATA_LOSS, AdminRejection};
+use super::rejection::AdminRejection;
 use super::usage::latest_accounts;
 
 /// Longer than the interval of reports.
@@ -49,11 +50,6 @@ pub(super) enum QuotaError {
     Id,
     #[error("Cannot grant {amount:?} {unit}: {cause}.")]
     Amount { amount: String, unit: Unit, cause: BadAmount },
-    #[error(
-        "Quota \"{0}\" has `period: never`, so a reset would give back all credit that was ever spent, and could \
-         not be voided. To refund an amount, use `quorumgate quota grant`. {ALLOW_DATA_LOSS}"
-    )]
-    ResetOfCredit(QuotaName),
     #[error("The amount must be greater than 0.")]
     Zero,
     #[error(transparent)]
@@ -70,8 +66,7 @@ impl From<QuotaError> for AdminRejection {
                 StatusCode::NOT_FOUND
             }
             QuotaError::Rejected(AdjustError::NoCalendar) => StatusCode::SERVICE_UNAVAILABLE,
-            QuotaError::ResetOfCredit(_)
-            | QuotaError::Rejected(
+            QuotaError::Rejected(
                 AdjustError::Conflict
                 | AdjustError::TooManyIds
                 | AdjustError::TooManyAccounts
@@ -111,9 +106,7 @@ pub async fn reset(
 
     let is_credit = configured_quota(&admin.replica.view(), &quota)
         .is_some_and(|it| it.period == Some(PeriodKind::Never));
-    if is_credit && !request.allow_data_loss {
-        return Err(QuotaError::ResetOfCredit(quota).into());
-    }
+    data_loss::check(is_credit.then_some(Loss::ResetOfCredit(quota)), request.allow_data_loss)?;
     commit(&admin, &principal, adjustment).await
 }
 

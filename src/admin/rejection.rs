@@ -9,10 +9,6 @@ use state::proposal::ProposeError;
 
 use api::ProblemDetails;
 
-/// Ends the message for a change that would take away or revive something that it does not name.
-pub const ALLOW_DATA_LOSS: &str =
-    "If that is intended, add --allow-data-loss (in the admin API: allow_data_loss).";
-
 /// Becomes a problem document. The response also carries it as an extension, from which the audit trail takes
 /// the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -32,11 +32,11 @@ use self::error::TenantError;
 use self::prepare::PreparedImport;
 pub use self::read::{get, list};
 pub use self::references::{PlanInUse, check_plans, overridden_by_records};
-use super::AdminState;
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
 use super::usage::latest_accounts;
+use super::{AdminState, data_loss};
 
 /// Creates or replaces records. The body is the `tenants` section of a gateway configuration.
 pub async fn set(
@@ -45,9 +45,8 @@ pub async fn set(
     body: String,
 ) -> Result<Json<TenantsSet>, AdminRejection> {
     let body = config::encoding::decode(body.as_bytes()).map_err(AdminRejection::invalid)?;
-    let import =
-        offload(&admin, move |context| prepare::replace(context, &body, query.allow_data_loss)).await?;
-    commit_import(&admin, import, query.dry_run).await
+    let import = offload(&admin, move |context| prepare::replace(context, &body)).await?;
+    commit_import(&admin, import, query).await
 }
 
 pub async fn update_many(
@@ -58,12 +57,18 @@ pub async fn update_many(
     let prepare = move |context: &TenantContext| {
         let patches: TenantPatches = serde_json::from_str(&body)?;
         if query.replace {
-            prepare::replace(context, &serde_json::to_string(&patches)?, query.allow_data_loss)
+            prepare::replace(context, &serde_json::to_string(&patches)?)
         } else {
             prepare::merge(context, &patches)
         }
     };
-    commit_import(&admin, offload(&admin, prepare).await?, query.dry_run).await
+    let import = offload(&admin, prepare).await?;
+    commit_import(
+        &admin,
+        import,
+        DataLossQuery { allow_data_loss: query.allow_data_loss, dry_run: query.dry_run },
+    )
+    .await
 }
 
 pub async fn update(
@@ -94,16 +99,19 @@ pub async fn delete(
     let id = TenantId::parse(&tenant)?;
     let change = TenantsChange::Remove(vec![id.clone()]);
     let now = admin.world.clock.wall();
-    let prepare =
-        move |context: &TenantContext| match removal::prepare(context, &id, now, query.allow_data_loss) {
-            // The deletion is proposed regardless, because this node's view may lag.
-            Err(error @ TenantError::NotFound(_)) => Ok(Err(error)),
-            result => result.map(Ok),
-        };
-    let report = offload(&admin, prepare).await?;
+    let prepare = move |context: &TenantContext| match removal::prepare(context, &id, now) {
+        // The deletion is proposed regardless, because this node's view may lag.
+        Err(error @ TenantError::NotFound(_)) => Ok(Err(error)),
+        result => result.map(Ok),
+    };
+    let mut prepared = offload(&admin, prepare).await?;
+    if let Ok((_, loss)) = &mut prepared {
+        data_loss::check(loss.take(), query.allow_data_loss)?;
+    }
 
     let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, change).await? };
-    Ok(Json(TenantDeleted { tenant, warnings: report?.warnings, unconfirmed, ..Default::default() }))
+    let (report, _) = prepared?;
+    Ok(Json(TenantDeleted { tenant, warnings: report.warnings, unconfirmed, ..Default::default() }))
 }
 
 pub async fn close_period(
@@ -220,10 +228,11 @@ async fn commit(admin: &AdminState, change: TenantsChange) -> Result<Vec<String>
 /// Proposes the parts of an import one by one. If a part fails, the earlier parts stay applied.
 async fn commit_import(
     admin: &AdminState,
-    PreparedImport { changes, report }: PreparedImport,
-    is_dry_run: bool,
+    PreparedImport { changes, report, loss }: PreparedImport,
+    query: DataLossQuery,
 ) -> Result<Json<TenantsSet>, AdminRejection> {
-    if is_dry_run {
+    data_loss::check(loss, query.allow_data_loss)?;
+    if query.dry_run {
         return Ok(Json(report));
     }
 

@@ -151,10 +151,10 @@ pub struct DataLossQuery {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantsUpdateQuery {
-    /// Replace each tenant's whole record. Omitting a limit or a billing anchor that the tenant has gets 409.
+    /// Replace each tenant's whole record. Omitting a setting that the tenant has gets 409.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
-    /// With `replace`, remove the limits and billing anchors that a patch omits.
+    /// With `replace`, remove the settings that a patch omits.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
     /// Report what would change, without changing anything.

@@ -50,7 +50,7 @@ enum TenantCommand {
         /// Show how many tenants would change and what they would lose, without changing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Remove the limits and billing anchors that a YAML entry omits.
+        /// Remove the plans, limits and billing anchors that a YAML entry omits.
         #[arg(long)]
         allow_data_loss: bool,
         #[command(flatten)]

@@ -32,6 +32,7 @@ use super::source::VerifiedSource;
 use super::{contracts, plan};
 use crate::access::{Principal, authorization};
 use crate::certificates::acme_warnings;
+use crate::data_loss::{self, Loss};
 use crate::endpoint_sets::missing_sets_warning;
 use crate::extract::optional_duration;
 use crate::offload::{Lane, Slot};
@@ -77,12 +78,6 @@ enum Conflict {
          without a canary."
     )]
     CanaryChangesLimits,
-    #[error(
-        "The change would remove credit or usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in \
-         the admin API: allow_data_loss=true).",
-        .0.join("\n")
-    )]
-    LosesData(Vec<String>),
 }
 
 /// A request to replace the configuration.
@@ -122,9 +117,8 @@ impl Change {
         let mut attempts = Attempts::start(admin, self).await?;
         loop {
             let (slot, checked) = attempts.check().await?;
-            if checked.losses.is_destructive() && !attempts.change.options.allow_data_loss {
-                return Err(AdminRejection::conflict(Conflict::LosesData(checked.losses.warnings())));
-            }
+            data_loss::check(checked.data_losses(), attempts.change.options.allow_data_loss)?;
+
             let breaking: Vec<_> = checked.operations.iter().filter(|it| it.is_breaking()).cloned().collect();
             if !breaking.is_empty() && !attempts.change.may_break(&checked.view) {
                 drop(slot);
@@ -390,6 +384,12 @@ impl Checked {
             warnings,
             tenants_with_records,
         })
+    }
+
+    /// If one loss needs the flag, the other effects on tenants are listed with it.
+    fn data_losses(&self) -> impl Iterator<Item = Loss> + use<> {
+        let described = if self.losses.is_destructive() { self.losses.warnings() } else { Vec::new() };
+        described.into_iter().map(Loss::OfConfiguration)
     }
 
     fn into_plan(self) -> Result<ConfigPlan, stored_json::TooLarge> {

@@ -21,7 +21,7 @@ use crate::access::{Principal, provisioner};
 use crate::extract::JsonBody;
 use crate::offload::Lane;
 use crate::rejection::AdminRejection;
-use crate::{AdminState, time};
+use crate::{AdminState, data_loss, time};
 
 #[derive(Debug, thiserror::Error)]
 enum KeyImportError {
@@ -75,10 +75,9 @@ fn prepare(
     // Finds the conflicts that the leader would find, so that a dry run reports them too.
     view.keyring.with_imported(&keys).map_err(|error| conflict(view, error))?;
 
-    revoked_secrets::check(principal, view, &keys, allow_data_loss)?;
-    if !allow_data_loss {
-        reused_names::check(view, accounts, &keys)?;
-    }
+    let losses = [revoked_secrets::loss(principal, view, &keys)?, reused_names::loss(view, accounts, &keys)];
+    data_loss::check(losses.into_iter().flatten(), allow_data_loss)?;
+
     let warnings = scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes));
 
     let new_names = keys.iter().map(|key| &key.name).filter(|name| view.keyring.key(name).is_none());

@@ -12,9 +12,9 @@ use state::key::{ClientOrigin, KeyValues, unshared_key_in};
 use state::keyring::ApiKey;
 use state::view::View;
 
-use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
+use crate::data_loss::Loss;
 
-/// Whether [`check`] has anything to look at.
+/// Whether [`loss`] has anything to look at.
 pub(super) fn can_be_inherited(accounts: &Accounts) -> bool {
     accounts.active_quotas().any(|(_, quota)| counts_by_name(quota))
 }
@@ -24,17 +24,12 @@ fn counts_by_name(quota: &Quota) -> bool {
 }
 
 /// It can visit all accounts, so it belongs on a blocking thread.
-pub(super) fn check(view: &View, accounts: &Accounts, keys: &[ApiKey]) -> Result<(), AdminRejection> {
+pub(super) fn loss(view: &View, accounts: &Accounts, keys: &[ApiKey]) -> Option<Loss> {
     let new = keys.iter().filter(|key| key.tenant.is_some() && view.keyring.key(&key.name).is_none());
     let names: BTreeSet<&str> = new.map(|key| key.name.as_str()).collect();
-    let Some(row) = inherited_account(view, accounts, &names) else { return Ok(()) };
 
-    Err(AdminRejection::conflict(format!(
-        "API key {} would inherit the usage and credit that its name has in quota {}, which may belong to \
-         another tenant. Choose another name. {ALLOW_DATA_LOSS}",
-        row.label.client().unwrap_or_default(),
-        row.quota.name
-    )))
+    let row = inherited_account(view, accounts, &names)?;
+    Some(Loss::InheritedAccount { key: row.label.client()?.to_owned(), quota: row.quota.name.clone() })
 }
 
 fn inherited_account(view: &View, accounts: &Accounts, names: &BTreeSet<&str>) -> Option<UsageRow> {

@@ -5,17 +5,18 @@ use state::keyring::ApiKey;
 use state::view::View;
 
 use crate::access::Principal;
-use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
+use crate::data_loss::Loss;
+use crate::rejection::AdminRejection;
 
-/// A provisioner cannot revoke, so it cannot allow this either.
-pub(super) fn check(
+/// # Errors
+/// A provisioner cannot revoke, so it cannot allow this loss either.
+pub(super) fn loss(
     principal: &Principal,
     view: &View,
     keys: &[ApiKey],
-    allow_data_loss: bool,
-) -> Result<(), AdminRejection> {
+) -> Result<Option<Loss>, AdminRejection> {
     let mut revoked = keys.iter().filter(|key| view.keyring.is_revoked(&key.hash));
-    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(()) };
+    let Some(ApiKey { name, .. }) = revoked.next() else { return Ok(None) };
 
     if principal.role == Role::Provisioner {
         return Err(AdminRejection::forbidden(format!(
@@ -23,12 +24,5 @@ pub(super) fn check(
              the key with a new secret."
         )));
     }
-    if allow_data_loss {
-        return Ok(());
-    }
-    Err(AdminRejection::conflict(format!(
-        "The secret of {} API key(s), such as {name}, was revoked, and would work again. Leave these keys out, \
-         or create them with new secrets. {ALLOW_DATA_LOSS}",
-        1 + revoked.count()
-    )))
+    Ok(Some(Loss::RevokedSecrets { keys: 1 + revoked.count(), key: name.clone() }))
 }

@@ -2,10 +2,10 @@
 
 use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
-use config::ids::{BadName, KeyName, QuotaName, TenantId};
+use config::ids::{BadName, QuotaName, TenantId};
 use state::tenants::{PeriodClosure, Suspension, TenantsError};
 
-use crate::rejection::{ALLOW_DATA_LOSS, AdminRejection};
+use crate::rejection::AdminRejection;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TenantError {
@@ -33,16 +33,6 @@ pub(super) enum TenantError {
          needs no record: it exists once a key or token names it."
     )]
     EmptyPatch(TenantId),
-    #[error(
-        "The import would remove settings that it does not name from {tenants} tenant(s), such as {setting} of \
-         \"{tenant}\". Repeat each value to keep it, or write `null` to remove it. {ALLOW_DATA_LOSS}"
-    )]
-    OmittedSettings { tenants: usize, tenant: TenantId, setting: String },
-    #[error(
-        "Without its record, the API keys of tenant \"{tenant}\", such as {key}, would get {gain}. To stop them, \
-         first run `quorumgate tenant suspend` or `quorumgate key delete`. {ALLOW_DATA_LOSS}"
-    )]
-    RaisesLimit { tenant: TenantId, key: KeyName, gain: String },
     #[error("Quota \"{0}\" is not in the gateway configuration.")]
     UnknownQuota(QuotaName),
     #[error("{diagnostics}")]
@@ -102,8 +92,6 @@ impl From<TenantError> for AdminRejection {
             TenantError::NotFound(_) | TenantError::NotScheduled(_) => StatusCode::NOT_FOUND,
             TenantError::NoConfiguration
             | TenantError::DependsOnTrial(_)
-            | TenantError::OmittedSettings { .. }
-            | TenantError::RaisesLimit { .. }
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
             | TenantError::OtherSchedule { .. }

@@ -15,21 +15,19 @@ use super::context::{TenantContext, can_override};
 use super::error::TenantError;
 use super::impact::{self, WriteKind};
 use super::schedule;
+use crate::data_loss::Loss;
 
 pub(super) struct PreparedImport {
     pub changes: Vec<TenantsChange>,
     pub report: TenantsSet,
+    pub loss: Option<Loss>,
 }
 
 /// Replaces whole records. They keep the ignored limits that `yaml` does not set to `null`.
-pub(super) fn replace(
-    context: &TenantContext,
-    yaml: &str,
-    allow_data_loss: bool,
-) -> Result<PreparedImport, TenantError> {
+pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImport, TenantError> {
     let TenantFile { tenants, mut nulls, .. } = parse(context, yaml)?;
     let mut records = Vec::new();
-    let mut losses = Vec::new();
+    let mut omitted = Vec::new();
     for mut tenant in tenants {
         let current = context.settings(&tenant.id);
         let nulls = nulls.remove(tenant.id.as_str()).unwrap_or_default();
@@ -39,20 +37,29 @@ pub(super) fn replace(
                 tenant.limits.entry(quota.clone()).or_insert(limit);
             }
         }
-        losses
-            .extend(omitted_setting(&current, &tenant, &nulls).map(|setting| (current.id.clone(), setting)));
+        if let Some(setting) = omitted_setting(&current, &tenant, &nulls) {
+            omitted.push((current.id, setting));
+        }
         records.push(TenantRecord::from(tenant));
     }
 
-    let tenants = losses.len();
-    if !allow_data_loss && let Some((tenant, setting)) = losses.into_iter().next() {
-        return Err(TenantError::OmittedSettings { tenants, tenant, setting });
-    }
-    import(context, records)
+    let tenants = omitted.len();
+    let loss = omitted.into_iter().next().map(|(tenant, setting)| Loss::OmittedSettings {
+        tenants,
+        tenant,
+        setting,
+    });
+    Ok(PreparedImport { loss, ..import(context, records)? })
 }
 
-/// A billing anchor or a limit of `current` for which `entry` has neither a value nor `null`.
+/// A setting of `current` for which `entry` has neither a value nor `null`.
 fn omitted_setting(current: &TenantRecord, entry: &Tenant, nulls: &Columns) -> Option<String> {
+    if let Some(plan) = &current.plan
+        && entry.plan.is_none()
+        && !nulls.has_plan
+    {
+        return Some(format!("the plan {plan}"));
+    }
     if let Some(anchor) = current.billing_anchor
         && entry.billing_anchor.is_none()
         && !nulls.has_billing_anchor
@@ -82,7 +89,7 @@ pub(super) fn merge(context: &TenantContext, patches: &TenantPatches) -> Result<
 fn import(context: &TenantContext, records: Vec<TenantRecord>) -> Result<PreparedImport, TenantError> {
     check(context, &records)?;
     let report = impact::report(context, &records, WriteKind::Immediate);
-    Ok(PreparedImport { changes: TenantsChange::in_parts(records, &context.secret()), report })
+    Ok(PreparedImport { changes: TenantsChange::in_parts(records, &context.secret()), report, loss: None })
 }
 
 /// Changes one tenant, now or later.

@@ -11,25 +11,23 @@ use world::UnixMs;
 use super::context::TenantContext;
 use super::error::TenantError;
 use super::impact::{self, WriteKind};
+use crate::data_loss::Loss;
 
 pub(super) fn prepare(
     context: &TenantContext,
     id: &TenantId,
     now: UnixMs,
-    allow_data_loss: bool,
-) -> Result<TenantsSet, TenantError> {
+) -> Result<(TenantsSet, Option<Loss>), TenantError> {
     if context.view.tenants.get(id).is_none() && context.view.tenants.scheduled(id).is_none() {
         return Err(TenantError::NotFound(id.clone()));
     }
 
     let configured = Tenants::default().settings(&context.document, id);
     let keys = working_keys(context, id, now);
-    if !allow_data_loss
-        && let Some(&key) = keys.first()
-        && let Some(gain) = gain(context, &context.settings(id), &configured)
-    {
-        return Err(TenantError::RaisesLimit { tenant: id.clone(), key: key.clone(), gain });
-    }
+    let loss = keys.first().and_then(|&key| {
+        let gain = gain(context, &context.settings(id), &configured)?;
+        Some(Loss::RaisedLimit { tenant: id.clone(), key: key.clone(), gain })
+    });
 
     let mut report = impact::report(context, &[configured], WriteKind::Removal);
     if let Some(first) = keys.first() {
@@ -39,7 +37,7 @@ pub(super) fn prepare(
             keys.len()
         ));
     }
-    Ok(report)
+    Ok((report, loss))
 }
 
 fn working_keys<'c>(context: &'c TenantContext, id: &TenantId, now: UnixMs) -> Vec<&'c KeyName> {

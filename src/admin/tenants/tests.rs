@@ -16,6 +16,7 @@ use state::secret::SecretKey;
 use state::view::View;
 
 use super::*;
+use crate::data_loss::Loss;
 
 const SELLING: &str = "
 quotas:
@@ -111,7 +112,7 @@ impl Fixture {
     }
 
     fn replace(&mut self, yaml: &str) -> TenantsSet {
-        let import = prepare::replace(&self.context(), yaml, true).unwrap();
+        let import = prepare::replace(&self.context(), yaml).unwrap();
         import.changes.into_iter().for_each(|change| self.commit(change));
         import.report
     }
@@ -150,22 +151,25 @@ fn replacing_records_reports_each_lost_setting_and_counts_the_tenants() {
 }
 
 #[test]
-fn an_import_removes_an_anchor_or_a_limit_only_by_null() {
+fn an_import_removes_a_setting_only_by_null() {
     let mut fixture = Fixture::new(SELLING);
-    fixture.set(json!({"limits": {"monthly": 500}, "billing_anchor": "2026-01-20"}));
+    fixture.set(json!({"plan": "free", "limits": {"monthly": 500}, "billing_anchor": "2026-01-20"}));
     let import =
-        |entry: &str| prepare::replace(&fixture.context(), &format!("tenants: {{acme: {entry}}}"), false);
+        |entry: &str| prepare::replace(&fixture.context(), &format!("tenants: {{acme: {entry}}}")).unwrap();
 
     for (entry, omitted) in [
+        ("{billing_anchor: null, limits: {monthly: 7}}", "the plan free"),
+        ("{plan: , billing_anchor: null, limits: {monthly: 7}}", "the plan free"),
         ("{plan: gold}", "the billing anchor 2026-01-20"),
-        ("{billing_anchor: , limits: {monthly: 7}}", "the billing anchor 2026-01-20"),
-        ("{billing_anchor: null}", "the limit monthly=500"),
-        ("{billing_anchor: 2026-01-21, limits: {rate: null}}", "the limit monthly=500"),
+        ("{plan: gold, billing_anchor: , limits: {monthly: 7}}", "the billing anchor 2026-01-20"),
+        ("{plan: null, billing_anchor: null}", "the limit monthly=500"),
+        ("{plan: gold, billing_anchor: 2026-01-21, limits: {rate: null}}", "the limit monthly=500"),
     ] {
-        assert_matches!(import(entry).err(), Some(TenantError::OmittedSettings { setting, .. }) if setting == omitted);
+        assert_matches!(import(entry).loss, Some(Loss::OmittedSettings { setting, .. }) if setting == omitted);
     }
 
-    let removal = import("{billing_anchor: null, limits: {monthly: null}}").unwrap();
+    let removal = import("{plan: null, billing_anchor: null, limits: {monthly: null}}");
+    assert_eq!(removal.loss, None);
     assert_eq!(
         removal.changes,
         [TenantsChange::set(vec![state::tenants::TenantRecord::new(acme(), None, Vec::new())])]
@@ -183,7 +187,7 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
     assert_impacts(&fixture.schedule(json!({"limits": {"monthly": 3}})), &[]);
     fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: Some("unpaid".into()) }));
     assert_impacts(
-        &removal::prepare(&fixture.context(), &acme(), world::UnixMs(0), false).unwrap(),
+        &removal::prepare(&fixture.context(), &acme(), world::UnixMs(0)).unwrap().0,
         &[
             (Kind::PlanRemoved, "acme (was gold)"),
             (Kind::ScheduleCancelled, "acme (plan free, monthly=3 at 2027-02-01T00:00:00Z)"),
@@ -232,14 +236,13 @@ fn a_removal_is_rejected_if_it_raises_the_limit_of_a_working_key() {
             replaced: None,
             last_used: None,
         })));
-        let is_rejected = |fixture: &Fixture, now, allow_data_loss| {
-            removal::prepare(&fixture.context(), &acme(), now, allow_data_loss).is_err()
-        };
+        let has_loss =
+            |fixture: &Fixture, now| removal::prepare(&fixture.context(), &acme(), now).unwrap().1.is_some();
 
-        assert_eq!(is_rejected(&fixture, world::UnixMs(2), false), is_raised, "{settings}");
-        assert!(!is_rejected(&fixture, world::UnixMs(2), true) && !is_rejected(&fixture, expiry, false));
+        assert_eq!(has_loss(&fixture, world::UnixMs(2)), is_raised, "{settings}");
+        assert!(!has_loss(&fixture, expiry));
         fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: None }));
-        assert!(!is_rejected(&fixture, world::UnixMs(2), false));
+        assert!(!has_loss(&fixture, world::UnixMs(2)));
     }
 }
 
@@ -337,7 +340,7 @@ fn a_lower_limit_reports_the_grants_that_it_consumes() {
             document: cluster.view.configuration.clone().unwrap(),
             view: Arc::new(cluster.view),
         };
-        let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}", false).unwrap().report;
+        let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
         let warnings = report.warnings.join("\n");
         assert!(warnings.contains("consumes unspent grants of 1 tenant: acme (q: 4 requests)"), "{warnings}");
         assert_eq!(warnings.contains("period-end"), period == "month", "{warnings}");
