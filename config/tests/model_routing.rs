@@ -86,7 +86,6 @@ fn wrong_references_and_surprising_combinations_are_reported() {
         ("meter: {", "meter: {models: gpt-5, ", "not used by any route"),
         ("upstream: other", "upstream: other, api: gemini", "a fallback with the same `api`"),
         ("openai-responses", "anthropic", "set the model's `api`"),
-        ("routes:", "teams: {pay: {upstreams: main}}\nroutes:", "team `pay` is not granted"),
     ] {
         let found = diagnostics(&VALID.replace(from, to));
         assert!(found.contains(expected), "{to}: {found}");
@@ -103,6 +102,14 @@ fn unsafe_settings(text: &str) -> Vec<String> {
 fn assert_unsafe(text: &str, expected: &str) {
     let found = unsafe_settings(text);
     assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+}
+
+#[test]
+fn a_teams_route_must_not_reach_a_model_without_a_grant() {
+    let with_grants = |upstreams| format!("teams: {{pay: {{upstreams: {upstreams}}}}}{VALID}");
+
+    assert_unsafe(&with_grants("main"), "team `pay` is not granted");
+    assert_eq!(unsafe_settings(&with_grants("[main, other]")), [""; 0]);
 }
 
 #[test]

@@ -2,12 +2,15 @@
 //! expression changes the result.
 //!
 //! ```text
-//! callers  the result for a kind of caller, whatever the request
+//! callers       the result for a kind of caller, whatever the request
+//! visitor_keys  how far an anonymous caller decides the result
 //! ```
 
 mod callers;
+mod visitor_keys;
 
 pub use self::callers::CallerKind;
+pub use self::visitor_keys::VisitorKey;
 use crate::budget::Budget;
 use crate::functions::Function;
 use crate::operators::Operator;
@@ -25,17 +28,7 @@ pub enum PathUse {
 impl Expression {
     /// Its string constants, including those in lists and the keys of maps.
     pub fn strings(&self) -> Vec<&str> {
-        let mut strings = Vec::new();
-        for node in self.root.nodes() {
-            match node {
-                Node::Constant(Value::List(entries)) => strings.extend(entries.iter().filter_map(text)),
-                Node::Constant(Value::Map(entries)) => {
-                    strings.extend(entries.iter().filter_map(|it| text(&it.0)))
-                }
-                _ => strings.extend(node.constant_text()),
-            }
-        }
-        strings
+        self.root.strings()
     }
 
     /// The regular expressions of its calls of `matches`.
@@ -102,6 +95,16 @@ impl Expression {
         let mut comparisons = self.root.comparisons(wanted).into_iter();
         comparisons
             .any(|(node, wanted)| node.reads_header(name) && (wanted.is_none() || node.on_match() != wanted))
+    }
+
+    /// Like [`Self::favors_mismatch_of_header`], for a comparison of `caller.plan` with this plan.
+    pub fn favors_mismatch_of_plan(&self, plan: &str, wanted: Option<bool>) -> bool {
+        let is_plan = |node: &Node| matches!(node.attribute(), Some(Attribute::Text(Field::Plan)));
+        self.root.comparisons(wanted).into_iter().any(|(node, wanted)| {
+            node.any(is_plan)
+                && node.strings().contains(&plan)
+                && (wanted.is_none() || node.on_match() != wanted)
+        })
     }
 
     /// Whether it compares a header with something other than a constant.
@@ -202,6 +205,20 @@ impl Node {
     /// This node and all below it.
     fn nodes(&self) -> Vec<&Self> {
         std::iter::once(self).chain(self.children().into_iter().flat_map(Self::nodes)).collect()
+    }
+
+    fn strings(&self) -> Vec<&str> {
+        let mut strings = Vec::new();
+        for node in self.nodes() {
+            match node {
+                Self::Constant(Value::List(entries)) => strings.extend(entries.iter().filter_map(text)),
+                Self::Constant(Value::Map(entries)) => {
+                    strings.extend(entries.iter().filter_map(|it| text(&it.0)))
+                }
+                _ => strings.extend(node.constant_text()),
+            }
+        }
+        strings
     }
 
     fn any(&self, is_wanted: impl Fn(&Self) -> bool) -> bool {

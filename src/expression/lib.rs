@@ -25,7 +25,7 @@ mod tree;
 mod types;
 mod value;
 
-pub use self::analysis::{CallerKind, PathUse};
+pub use self::analysis::{CallerKind, PathUse, VisitorKey};
 pub use self::budget::INLINE_BODY_BYTES_MAX;
 pub use self::error::{CompileError, EvaluationError};
 pub use self::evaluator::{Evaluator, Scalar, ValueResults};

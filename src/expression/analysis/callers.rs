@@ -32,7 +32,7 @@ impl Expression {
 }
 
 /// What is known of a node's result.
-enum Inferred {
+pub(super) enum Inferred {
     Unknown,
     /// Unknown, but not an empty optional.
     Present,
@@ -42,7 +42,7 @@ enum Inferred {
 }
 
 impl CallerKind {
-    fn infer(self, node: &Node) -> Inferred {
+    pub(super) fn infer(self, node: &Node) -> Inferred {
         match node {
             Node::Constant(value) => Inferred::Is(value.clone()),
             Node::Variable(_) => Inferred::Unknown,

@@ -71,3 +71,30 @@ fn a_name_counts_only_where_it_is_used_as_one() {
     assert!(expression.has_default("a") && !expression.has_default("b"));
     assert!(expression.strings().contains(&"sid") && !expression.strings().contains(&"si"));
 }
+
+#[test]
+fn a_visitor_reaches_a_customers_key_unless_a_part_sets_it_apart() {
+    // The key, whether a visitor can open new buckets, and whether it can name a customer's.
+    for (source, is_chosen, can_be_a_customers) in [
+        ("request.headers.account", true, true),
+        ("caller.?tenant.orValue(request.headers.account)", true, true),
+        ("'t:' + caller.?tenant.orValue(request.query.account).lowerAscii()", true, true),
+        ("caller.authenticated ? 't:' + caller.tenant : 't:' + request.headers.account", true, true),
+        ("caller.?tenant.orValue('') + request.headers.account", true, true),
+        ("caller.?plan.orValue('free') + request.headers.account", true, true),
+        ("request.headers.?account.orValue(request.address)", true, true),
+        ("request.headers.?verified.orValue(request.headers.account)", true, true),
+        ("caller.?tenant.orValue(request.headers.?account.orValue('none'))", true, true),
+        ("caller.?tenant.orValue('visitor:' + request.headers.account)", true, false),
+        ("has(caller.tenant) ? caller.tenant : 'visitor:' + request.headers.account", true, false),
+        ("caller.?tenant.orValue('visitor') + '/' + request.query.project", true, false),
+        ("request.address + request.headers.account", true, false),
+        ("caller.?tenant.orValue(request.address)", false, false),
+        ("caller.authenticated ? request.headers.account : 'visitors'", false, false),
+        ("request.headers.?verified.orValue('visitors')", false, false),
+        ("request.path.startsWith('/a') ? 'a' : request.method", false, false),
+    ] {
+        let key = checked(source).visitor_key(&|header| header == "verified");
+        assert_eq!((key.is_chosen, key.can_be_a_customers()), (is_chosen, can_be_a_customers), "{source}");
+    }
+}

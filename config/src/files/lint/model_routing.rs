@@ -1,5 +1,6 @@
 //! Fallbacks that are never tried, and models that are reachable in a way that the operator may not intend.
-//! It is unsafe if a client can avoid a model's price, or spend a provider's key without authentication.
+//! It is unsafe if a client can avoid a model's price, or spend a provider's key without authentication or
+//! without its team's grant.
 
 use crate::action::Action;
 use crate::configuration::GatewayConfiguration;
@@ -23,7 +24,7 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
         let warnings = [
             served().find_map(|model| unusable_fallback(models, meter, model)),
             served().find_map(|model| undeclared_api(meter, model)),
-            served().find_map(|model| unexpected_upstream(configuration, route, model)),
+            served().find_map(|model| unselected_upstream(route, model)),
         ];
         for (sentence, help) in warnings.into_iter().flatten() {
             findings.warning(&path, sentence, help);
@@ -32,6 +33,7 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
         let unsafe_settings = [
             served().find_map(|model| unauthenticated_upstream(configuration, route, model)),
             served().find_map(|model| unauthenticated_fallback(configuration, route, meter, model)),
+            served().find_map(|model| ungranted_upstream(&configuration.teams, route, model)),
             served().find_map(|model| cheaper_alias(configuration, route, model)),
             ambiguous_deployment(models, route),
         ];
@@ -89,21 +91,20 @@ fn undeclared_api(meter: &Meter, model: &Model) -> Option<Finding> {
     Some((sentence, "set the model's `api` to those that its upstream supports"))
 }
 
-fn unexpected_upstream(
-    configuration: &GatewayConfiguration,
-    route: &Route,
-    model: &Model,
-) -> Option<Finding> {
+fn unselected_upstream(route: &Route, model: &Model) -> Option<Finding> {
     let upstream = implied_upstream(route, model)?;
-    let reason = if matches!(route.action, Action::Partition(_) | Action::Split(_)) {
-        format!("whatever its `{}` selects", route.action.key())
-    } else if route.upstreams().any(|own| own == upstream) {
+    matches!(route.action, Action::Partition(_) | Action::Split(_))
+        .then(|| unlisted_model(model, upstream, &format!("whatever its `{}` selects", route.action.key())))
+}
+
+fn ungranted_upstream(teams: &[Team], route: &Route, model: &Model) -> Option<Finding> {
+    let upstream = implied_upstream(route, model)?;
+    if route.upstreams().any(|own| own == upstream) {
         return None;
-    } else {
-        let team = team_without_grant(&configuration.teams, route, upstream)?;
-        format!("which team `{}` is not granted", team.name)
-    };
-    Some(unlisted_model(model, upstream, &reason))
+    }
+
+    let team = team_without_grant(teams, route, upstream)?;
+    Some(unlisted_model(model, upstream, &format!("which team `{}` is not granted", team.name)))
 }
 
 fn unauthenticated_upstream(

@@ -12,10 +12,11 @@ use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position, Severity};
 use config::expressions::{ExpressionKey, ExpressionSource, Rules};
 use config::gateway::GatewayConfiguration;
 use config::reader::nearest;
-use config::route::Route;
+use config::route::{Charge, Route};
 use config::yaml;
 use expression::{CallerKind, CompileError, Expression};
 
+use self::visitors::VisitorLint;
 use super::{InvalidExpression, Programs};
 
 /// The invalid expressions of `document`, at their positions in its source `text`.
@@ -71,17 +72,20 @@ fn source_path(rules: &Rules, key: String) -> String {
 /// Without positions; see [`config::diagnostic::locate`].
 pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
-    for (key, source) in document.route_defaults.iter().flat_map(|defaults| defaults.expressions()) {
-        let Ok(program) = programs.get(key, source) else { continue };
-        let path = format!("route_defaults.{key}");
-        warnings.extend(unknown_plan(document, &program, &path));
+    if let Some(defaults) = &document.route_defaults {
+        for (key, source) in defaults.expressions() {
+            let Ok(program) = programs.get(key, source) else { continue };
+            let path = format!("route_defaults.{key}");
+            warnings.extend(unknown_plan(document, &defaults.charges, key, &program, &path));
 
-        // The routes of the Kubernetes controller inherit it even if no route of the file does.
-        if !document.routes.iter().flat_map(Route::expressions).any(|own| own == (key, source)) {
-            warnings.extend(spellings::check(document, None, key, &program, &path));
+            // The routes of the Kubernetes controller inherit it even if no route of the file does.
+            if !document.routes.iter().flat_map(Route::expressions).any(|own| own == (key, source)) {
+                warnings.extend(spellings::check(document, None, key, &program, &path));
+            }
         }
     }
 
+    let visitors = VisitorLint::new(document, programs);
     for (index, route) in document.routes.iter().enumerate() {
         for (key, source) in route.expressions() {
             let Ok(program) = programs.get(key, source) else { continue };
@@ -104,7 +108,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             }
 
             if is_own {
-                warnings.extend(unknown_plan(document, &program, &path));
+                warnings.extend(unknown_plan(document, &route.charges, key, &program, &path));
             }
             warnings.extend(missing_caller(route, key, &program, &path));
             warnings.extend(service_claim_as_list(document, route, &program, &path));
@@ -116,7 +120,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
                 warnings.push(Diagnostic::warning_at(path, sentence, "give the route `upgrades: []`"));
             }
         }
-        warnings.extend(visitors::check(document, route, programs, &format!("routes[{index}]")));
+        warnings.extend(visitors.check(route, &format!("routes[{index}]")));
     }
 
     // Each severity has its own bound, so that warnings cannot hide an unsafe setting.
@@ -134,16 +138,36 @@ fn is_default(document: &GatewayConfiguration, key: ExpressionKey<'_>, source: &
     defaults.any(|default| default == (key, source))
 }
 
-fn unknown_plan(document: &GatewayConfiguration, program: &Expression, path: &str) -> Option<Diagnostic> {
+/// A plan that is misspelled or has been renamed never matches. That is unsafe if its tenants then pass a rule,
+/// skip a quota, or pay another price.
+fn unknown_plan(
+    document: &GatewayConfiguration,
+    charges: &[Charge],
+    key: ExpressionKey<'_>,
+    program: &Expression,
+    path: &str,
+) -> Option<Diagnostic> {
+    let is_unsafe = |plan: &str| match key {
+        ExpressionKey::Rule(_) => program.favors_mismatch_of_plan(plan, Some(true)),
+        ExpressionKey::When(_) => program.favors_mismatch_of_plan(plan, Some(false)),
+        ExpressionKey::Value(name) => {
+            charges.iter().flat_map(|charge| document.values_of(charge)).any(|used| used == name)
+        }
+    };
+
     // In `caller.?plan.orValue('free') == 'free'`, the name stands for tenants without a plan.
     let plans = || document.plans.iter().map(|plan| plan.name.as_str());
-    let name = program
-        .reads()
-        .plans
-        .iter()
-        .find(|name| !program.has_default(name) && plans().all(|plan| plan != name.as_str()))?;
+    let named = program.reads().plans.iter();
+    let unknown =
+        named.filter(|name| !program.has_default(name) && plans().all(|plan| plan != name.as_str()));
+    let name = unknown.rev().max_by_key(|name| is_unsafe(name))?;
+
+    let sentence = format!("No tenant can have the plan {name:?}.");
     let help = nearest(name, plans()).unwrap_or_else(|| "define it under `plans`".to_owned());
-    Some(Diagnostic::warning_at(path, format!("No tenant can have the plan {name:?}."), help))
+    if is_unsafe(name) {
+        return Some(Diagnostic::unsafe_at(path, sentence, help));
+    }
+    Some(Diagnostic::warning_at(path, sentence, help))
 }
 
 /// Warns of an expression that fails for a whole kind of the route's callers.

@@ -1,11 +1,16 @@
 //! Reports what a client without a valid credential can spend on a route. It is unsafe if that is unlimited
 //! money, or a customer's limit.
 
+mod keys;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
 use config::cost::Cost;
 use config::diagnostic::Diagnostic;
 use config::expressions::ExpressionKey;
 use config::gateway::GatewayConfiguration;
-use config::ids::IssuerName;
+use config::ids::{IssuerName, QuotaName};
 use config::quota::{KeyPart, Mode, Quota, QuotaKind};
 use config::route::{Charge, Route};
 use expression::{CallerKind, Expression, Reads};
@@ -13,53 +18,96 @@ use expression::{CallerKind, Expression, Reads};
 use super::super::{Programs, reads_address};
 use crate::charging::phases::counts_by_address;
 use crate::policy::auth_lint::finding;
-use crate::policy::trusted_headers::identity_headers;
+use crate::policy::trusted_headers::{TrustedHeaders, identity_headers};
 
-/// `path` is that of the route.
-pub(super) fn check(
-    document: &GatewayConfiguration,
-    route: &Route,
-    programs: &Programs,
-    path: &str,
-) -> Vec<Diagnostic> {
-    let visitors = Visitors { document, route, programs };
-    let mut warnings = Vec::from_iter(visitors.unlimited_guesses(path));
-    warnings.extend(visitors.unlimited_provider_key(path));
-
-    let path = match &route.contract {
-        _ if route.access.is_optional() => format!("{path}.access.optional"),
-        Some(contract) if contract.allow_anonymous && route.access.credentials().is_some() => {
-            format!("{path}.contract.allow_anonymous")
-        }
-        _ => return warnings,
-    };
-    warnings.extend(visitors.missing_limit(&path));
-    warnings.extend(visitors.reserved_model(&path));
-    warnings.extend(visitors.shared_bucket(&path));
-    warnings
+/// What the checks of one route need to know about the others.
+pub(super) struct VisitorLint<'c> {
+    document: &'c GatewayConfiguration,
+    programs: &'c Programs,
+    /// For each quota, the first route that charges it to customers.
+    customer_routes: BTreeMap<&'c QuotaName, &'c Route>,
+    /// Only keys with a header need it.
+    trusted_headers: OnceCell<TrustedHeaders<'c>>,
 }
 
-struct Visitors<'c> {
+impl<'c> VisitorLint<'c> {
+    pub(super) fn new(document: &'c GatewayConfiguration, programs: &'c Programs) -> Self {
+        let mut customer_routes = BTreeMap::new();
+        for route in &document.routes {
+            for quota in quotas_of_customers(route, programs) {
+                customer_routes.entry(quota).or_insert(route);
+            }
+        }
+        Self { document, programs, customer_routes, trusted_headers: OnceCell::new() }
+    }
+
+    /// `path` is that of the route.
+    pub(super) fn check(&self, route: &'c Route, path: &str) -> Vec<Diagnostic> {
+        let visitors = Visitors { lint: self, document: self.document, route, programs: self.programs };
+        let mut warnings = Vec::from_iter(visitors.unlimited_guesses(path));
+        warnings.extend(visitors.unlimited_provider_key(path));
+
+        let has_credentials = route.access.credentials().is_some();
+        let path = match &route.contract {
+            _ if route.access.is_optional() => format!("{path}.access.optional"),
+            Some(contract) if contract.allow_anonymous && has_credentials => {
+                format!("{path}.contract.allow_anonymous")
+            }
+            _ => {
+                if self.document.is_open(route) && !has_own_listeners(route) {
+                    warnings.extend(visitors.shared_bucket(&format!("{path}.quotas")));
+                }
+                return warnings;
+            }
+        };
+        warnings.extend(visitors.missing_limit(&path));
+        warnings.extend(visitors.reserved_model(&path));
+        warnings.extend(visitors.shared_bucket(&path));
+        warnings
+    }
+}
+
+/// The quotas that `route` may charge to a caller that it has authenticated.
+fn quotas_of_customers<'c>(route: &'c Route, programs: &Programs) -> impl Iterator<Item = &'c QuotaName> {
+    let authenticates = route.access.credentials().is_some() || route.forward_auth.is_some();
+    let charges = route.charges.iter();
+    charges
+        .filter(move |charge| authenticates && may_apply(charge, CallerKind::Customer, programs))
+        .map(|charge| &charge.quota)
+}
+
+fn may_apply(charge: &Charge, caller: CallerKind, programs: &Programs) -> bool {
+    // The index is only for messages.
+    let when = charge.when.as_ref().and_then(|when| programs.get(ExpressionKey::When(0), when).ok());
+    when.is_none_or(|when| when.may_hold_for(caller))
+}
+
+/// Whether only named listeners serve the route. Those are usually internal, and their clients may be trusted
+/// to name a customer.
+fn has_own_listeners(route: &Route) -> bool {
+    let listeners = &route.matches.listeners;
+    !listeners.is_empty() && listeners.iter().all(|name| !matches!(name.as_str(), "http" | "https"))
+}
+
+struct Visitors<'l, 'c> {
+    lint: &'l VisitorLint<'c>,
     document: &'c GatewayConfiguration,
     route: &'c Route,
     programs: &'c Programs,
 }
 
-impl Visitors<'_> {
+impl Visitors<'_, '_> {
     /// The enforced quotas that a caller without an identity may pay.
     fn quotas(&self) -> impl Iterator<Item = (&Charge, &Quota)> {
-        let charges =
-            self.route.charges.iter().filter(|charge| self.may_apply(charge, CallerKind::Anonymous));
+        let charges = self
+            .route
+            .charges
+            .iter()
+            .filter(|charge| may_apply(charge, CallerKind::Anonymous, self.programs));
         let quotas = charges.filter_map(|charge| Some((charge, self.document.quota(charge.quota.as_str())?)));
         quotas.filter(|(_, quota)| {
             quota.mode == Mode::Enforce && !quota.key.iter().any(KeyPart::is_authenticated)
         })
-    }
-
-    fn may_apply(&self, charge: &Charge, caller: CallerKind) -> bool {
-        // The index is only for messages.
-        let when = charge.when.as_ref().and_then(|when| self.programs.get(ExpressionKey::When(0), when).ok());
-        when.is_none_or(|when| when.may_hold_for(caller))
     }
 
     fn key_reads(&self, quota: &Quota, is_read: impl Fn(&Reads) -> bool) -> bool {
@@ -76,7 +124,7 @@ impl Visitors<'_> {
     }
 
     /// Whether authentication sets this header.
-    fn is_verified(&self, header: &String) -> bool {
+    fn is_verified(&self, header: &str) -> bool {
         let from_service = self.route.access.headers_from_service(&self.document.issuers);
         identity_headers(self.route).chain(from_service).any(|it| it == header)
     }
@@ -91,20 +139,13 @@ impl Visitors<'_> {
             || self.key_reads(quota, |reads| self.reads_caller(reads))
     }
 
-    /// Whether a visitor decides under which key it is counted.
-    fn is_key_chosen(&self, quota: &Quota) -> bool {
-        quota.key.iter().any(KeyPart::is_client_controlled)
-            && !self.is_by_address(quota)
-            && !self.is_by_caller(quota)
-    }
-
     /// Whether a calendar quota bounds the cost that the meter measures for visitors.
     fn has_budget(&self) -> bool {
         self.quotas().any(|(charge, quota)| {
             charge.cost == Cost::Metered
                 && quota.period.is_some()
                 && quota.limit.amount().is_some_and(|limit| limit.finite().is_some())
-                && !self.is_key_chosen(quota)
+                && !self.key(quota).is_chosen
         })
     }
 
@@ -201,9 +242,28 @@ impl Visitors<'_> {
             ));
         }
 
+        if self.quotas().next().is_some() {
+            return None;
+        }
+
+        // With a contract, visitors get only the operations that it declares as open.
+        let mut quotas = self.route.charges.iter().filter_map(|it| self.document.quota(it.quota.as_str()));
+        if self.route.contract.is_none()
+            && let Some(quota) = quotas.find(|it| it.mode == Mode::Enforce && it.records_usage())
+        {
+            return Some(finding(
+                self.route,
+                path.to_owned(),
+                format!(
+                    "A customer that omits its credential avoids quota {}, and no other quota limits it.",
+                    quota.name
+                ),
+                "add a quota with `key: address`, and charge it with `when: \"!caller.authenticated\"`",
+            ));
+        }
+
         // The lints of `access` and of the contract report a route that has no quota left.
-        let has_other_warning = self.document.anonymous_variant(self.route).charges.is_empty();
-        if has_other_warning || self.quotas().next().is_some() {
+        if self.document.anonymous_variant(self.route).charges.is_empty() {
             return None;
         }
         let sentence = "No enforced quota applies to the anonymous callers of this route.";
@@ -223,30 +283,46 @@ impl Visitors<'_> {
             return None;
         }
 
+        let served =
+            || self.document.models.iter().map(|model| &model.name).filter(|name| meter.serves(name));
         let (plan, model) = self.document.plans.iter().find_map(|plan| {
-            let allowed = plan.models.as_ref()?;
-            let mut models = self.document.models.iter().map(|model| &model.name);
-            Some((&plan.name, models.find(|name| meter.serves(name) && !allowed.contains(name))?))
+            // A plan without any model of this route is for other routes.
+            let allowed =
+                plan.models.as_ref().filter(|allowed| served().any(|name| allowed.contains(name)))?;
+            Some((&plan.name, served().find(|name| !allowed.contains(name))?))
         })?;
-        Some(Diagnostic::warning_at(
-            path,
+        Some(finding(
+            self.route,
+            path.to_owned(),
             format!("Anonymous callers can use the model {model}, which the plan {plan} does not include."),
             "require a credential here, and give visitors a public route with its own `meter.models`",
         ))
     }
 
     fn shared_bucket(&self, path: &str) -> Option<Diagnostic> {
-        let (_, quota) = self.quotas().find(|(charge, quota)| {
-            self.may_apply(charge, CallerKind::Customer) && self.is_key_chosen(quota)
+        let mut quotas = self.quotas().map(|(_, quota)| quota);
+        let (sentence, help) = quotas.find_map(|quota| {
+            let name = &quota.name;
+            let other = self.lint.customer_routes.get(name)?;
+            if !self.key(quota).can_be_a_customers() {
+                return None;
+            }
+
+            if quotas_of_customers(self.route, self.programs).any(|own| own == name) {
+                return Some((
+                    format!("An anonymous caller can choose a customer's key in quota {name}, and use up its limit."),
+                    "add `tenant` to the quota's key, or charge it with `when: caller.authenticated`",
+                ));
+            }
+            self.reaches_other_routes(quota).then(|| {
+                let sentence = format!(
+                    "An anonymous caller can choose a customer's key in quota {name}, and use up its limit on \
+                     route {}.",
+                    other.name
+                );
+                (sentence, "give this route a quota of its own, or add `route` to the quota's key")
+            })
         })?;
-        Some(finding(
-            self.route,
-            path.to_owned(),
-            format!(
-                "An anonymous caller can choose a customer's key in quota {}, and use up its limit.",
-                quota.name
-            ),
-            "add `tenant` to the quota's key, or charge it with `when: caller.authenticated`",
-        ))
+        Some(finding(self.route, path.to_owned(), sentence, help))
     }
 }

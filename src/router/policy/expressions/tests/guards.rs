@@ -316,10 +316,6 @@ fn a_guard_that_cannot_be_added_is_a_warning() {
         let found = warnings(&with_models(keys));
         assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found} for {keys:?}");
     }
-
-    let restricted =
-        with_models(&[OPTIONAL, METER, "quotas: [money]"]).replace("pro: {}", "pro: {models: small}");
-    assert!(warnings(&restricted).contains("the model large"));
 }
 
 #[test]
@@ -327,6 +323,7 @@ fn it_is_unsafe_if_visitors_can_spend_without_a_budget_or_as_a_customer() {
     const OPTIONAL: &str = "access: {api_keys: true, optional: true}";
     const METER: &str = "meter: {api: openai-chat}";
     const MONEY: &str = "quotas: [money]";
+    const BY_VALUE: &str = "quotas: [by-value]";
     const SAME: (&str, &str) = ("", "");
     const PROVIDER_KEY: (&str, &str) = ("'http://u'", "'http://u', credential: {env: KEY}");
     // The route's keys, an edit of the other sections, and the finding.
@@ -342,7 +339,28 @@ fn it_is_unsafe_if_visitors_can_spend_without_a_budget_or_as_a_customer() {
         (&[OPTIONAL, METER, "quotas: [rate, {quota: money, when: caller.authenticated}]"], SAME, "No budget"),
         (&[OPTIONAL, METER, MONEY], ("limit: 100, period", "limit: unlimited, period"), "No budget"),
         (&[OPTIONAL, METER, MONEY], ("money: {key: all", "money: {key: {header: x-v}"), "No budget"),
+        (
+            &[OPTIONAL, METER, MONEY],
+            ("money: {key: all", "money: {key: [address, {header: x-v}]"),
+            "No budget",
+        ),
+        (&[OPTIONAL, METER, MONEY], ("money: {key: all", "money: {key: address"), ""),
         (&[OPTIONAL, METER, MONEY], PROVIDER_KEY, ""),
+        (&[OPTIONAL, METER, MONEY], ("pro: {}", "pro: {models: m}"), "the model large"),
+        (&[OPTIONAL, "meter: {api: openai-chat, models: large}", MONEY], ("pro: {}", "pro: {models: m}"), ""),
+        (
+            &[OPTIONAL, "values: {v: caller.?tenant.orValue(request.query.a)}", BY_VALUE],
+            SAME,
+            "a customer's key",
+        ),
+        (&[OPTIONAL, "values: {v: caller.?tenant.orValue(request.address)}", BY_VALUE], SAME, ""),
+        (
+            &[OPTIONAL, "quotas: [{quota: money, cost: 1, when: caller.authenticated}]"],
+            SAME,
+            "avoids quota money",
+        ),
+        (&[OPTIONAL, "quotas: [rate, {quota: money, cost: 1, when: caller.authenticated}]"], SAME, ""),
+        (&[OPTIONAL, "quotas: [by-tenant]"], SAME, ""),
         (&[METER, "quotas: [rate]"], PROVIDER_KEY, "spend the credential of upstream `u`"),
         (&[METER, MONEY], PROVIDER_KEY, ""),
         (&[METER, API_KEYS], PROVIDER_KEY, ""),
@@ -351,15 +369,71 @@ fn it_is_unsafe_if_visitors_can_spend_without_a_budget_or_as_a_customer() {
         (&[], PROVIDER_KEY, ""),
     ];
 
-    let models =
-        "models: {m: {max_input_tokens: 9, max_output_tokens: 9, per_million: {input: 1, output: 1}}}";
+    let model = "{max_input_tokens: 9, max_output_tokens: 9, per_million: {input: 1, output: 1}}";
     for (keys, (from, to), expected) in cases {
-        let document = parse(&(source(keys).replace(from, to) + models));
-        let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+        let text = format!("{}models: {{m: {model}, large: {model}}}", source(keys).replace(from, to));
+        assert_unsafe(&text, expected);
+    }
+}
 
-        let found: String =
-            findings.iter().filter(|it| it.severity == Severity::Unsafe).map(Diagnostic::summary).collect();
-        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found} for {keys:?}");
+/// An empty `expected` stands for no unsafe setting.
+#[track_caller]
+fn assert_unsafe(text: &str, expected: &str) {
+    let document = parse(text);
+    let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+
+    let found: String =
+        findings.iter().filter(|it| it.severity == Severity::Unsafe).map(Diagnostic::summary).collect();
+    assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found} for {text}");
+}
+
+#[test]
+fn it_is_unsafe_if_a_public_route_shares_a_chosen_key_with_the_customers_of_another() {
+    const FOUND: &str = "use up its limit on route paid";
+    const PUBLIC: &str = "match: {path: /free}";
+    const KEYS: &str = "access: {api_keys: true}";
+    // The quota's key, the settings of the public and of the other route, and the finding.
+    for (key, public, paid, expected) in [
+        ("{header: x-v}", PUBLIC, KEYS, FOUND),
+        ("{header: x-v}", PUBLIC, "access: public, forward_auth: {upstream: u, path: /a}", FOUND),
+        ("{value: v}", "match: {path: /free}, values: {v: request.query.a}", KEYS, FOUND),
+        ("{header: x-v}", PUBLIC, "access: public", ""),
+        ("{header: x-v}", PUBLIC, "access: {api_keys: true, identity_headers: {x-v: tenant}}", ""),
+        ("{header: x-v}", "match: {path: /free}, headers: {request: {set: {x-v: free}}}", KEYS, ""),
+        ("{header: x-v}", "match: {path: /free, sources: 10.0.0.0/8}", KEYS, ""),
+        ("{header: x-v}", "match: {path: /free, listeners: internal}", KEYS, ""),
+        ("[route, {header: x-v}]", PUBLIC, KEYS, ""),
+        ("[address, {header: x-v}]", PUBLIC, KEYS, ""),
+        ("{header: x-api-key}", PUBLIC, KEYS, ""),
+        ("{value: v}", "match: {path: /free}, values: {v: request.path.lowerAscii()}", KEYS, ""),
+    ] {
+        let text = format!(
+            "upstreams: {{u: {{endpoints: 'http://u'}}}}\n\
+             quotas: {{q: {{key: {key}, limit: 100/s}}}}\n\
+             routes:\n\
+             - {{name: free, upstream: u, quotas: [q], access: public, {public}}}\n\
+             - {{name: paid, match: {{path: /paid}}, upstream: u, quotas: [q], values: {{v: request.query.a}}, {paid}}}"
+        );
+        assert_unsafe(&text, expected);
+    }
+}
+
+#[test]
+fn an_unknown_plan_is_unsafe_unless_its_tenants_fail_closed() {
+    const FOUND: &str = "the plan \"gold\"";
+    const PRICED: &str = "quotas: [{quota: rate, cost: {value: v, max: 9}}]";
+    const PRICE: &str = "values: {v: \"caller.plan == 'gold' ? 9 : 1\"}";
+    let cases: &[(&[&str], &str)] = &[
+        (&["require: {a: caller.plan != 'gold'}"], FOUND),
+        (&["require: {a: \"caller.plan in ['gold', 'pro']\"}"], ""),
+        (&["require: {a: caller.plan == 'gold' || caller.plan != 'pro'}"], ""),
+        (&["quotas: [{quota: rate, when: caller.plan == 'gold'}]"], FOUND),
+        (&["quotas: [{quota: rate, when: caller.plan != 'gold'}]"], ""),
+        (&[PRICE, PRICED], FOUND),
+        (&[PRICE, INTO_HEADER], ""),
+    ];
+    for (keys, expected) in cases {
+        assert_unsafe(&source(&[&[API_KEYS], *keys].concat()), expected);
     }
 }
 
