@@ -15,7 +15,7 @@
 pub mod protocol;
 
 mod values;
-pub use values::{amount, date, ids, period, prices, printable, units};
+pub use values::{amount, date, folding, ids, period, prices, printable, units};
 
 mod parsing;
 use parsing::lookalike;

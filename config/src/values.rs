@@ -2,6 +2,7 @@
 
 pub mod amount;
 pub mod date;
+pub mod folding;
 pub mod ids;
 pub mod period;
 pub mod prices;

@@ -6,6 +6,7 @@
 
 use std::ops::Bound;
 
+use config::folding::folded;
 use config::ids::{KeyName, TenantId};
 use config::quota::KeyPart;
 use state::accounts::{Accounts, Label, UsageRow};
@@ -14,7 +15,7 @@ use state::key::tenant_hash;
 use state::keyring::ApiKey;
 use state::view::View;
 
-use crate::lookalikes::{Lookalike, LookalikeSearch, folded};
+use crate::lookalikes::{Lookalike, LookalikeSearch};
 use crate::similar_names::{COMPARED_MAX, case_spellings, similar, spellings};
 
 /// Every place that names tenants and clients.

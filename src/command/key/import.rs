@@ -112,6 +112,7 @@ fn has_passed(text: &str, now: UnixMs) -> bool {
 }
 
 fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
+    let keys = batches::lookalikes_first(keys, |key| key.tenant.as_deref());
     let batches = batches::split(keys, KeyImport::KEYS_MAX, BATCH_BYTES_MAX);
     batches.into_iter().map(|keys| KeyImport { keys }).collect()
 }

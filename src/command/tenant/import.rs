@@ -41,6 +41,8 @@ enum ImportError {
     NoRoom { used: usize, new: usize, capacity: TenantCapacity },
     #[error("{diagnostics}")]
     Invalid { diagnostics: String },
+    #[error("No tenants were set. Batch {number} of {count} did not pass its dry run: {source}")]
+    Rejected { number: usize, count: usize, source: CommandError },
     #[error("The import failed after {set} of {total} tenants, and is safe to repeat: {source}")]
     Interrupted { set: usize, total: usize, source: CommandError },
 }
@@ -70,6 +72,9 @@ pub(super) async fn run(
     if has_several_batches {
         check_room(admin, &batches).await?;
     }
+    if has_several_batches && !dry_run {
+        validate(admin, &batches, query).await?;
+    }
 
     let mut result = TenantsSet::default();
     let mut sent = 0;
@@ -97,6 +102,22 @@ pub(super) async fn run(
         note!("The tenants already had these settings.");
     }
     Ok(report_unconfirmed(&result.unconfirmed, IF_UNCONFIRMED))
+}
+
+/// Sends every batch as a dry run, so that a node rejects none after others were stored.
+async fn validate(
+    admin: AdminArgs,
+    batches: &[TenantPatches],
+    query: TenantsUpdateQuery,
+) -> Result<(), ImportError> {
+    let query = TenantsUpdateQuery { dry_run: true, ..query };
+    let count = batches.len();
+    for (number, batch) in (1..).zip(batches) {
+        note!("Validating batch {number} of {count}");
+        let reply = client::send(admin.address, &UPDATE_TENANTS.with(&query, batch), CHANGE_TIMEOUT).await;
+        reply.map_err(|source| ImportError::Rejected { number, count, source })?;
+    }
+    Ok(())
 }
 
 /// Checks that the cluster has room for all tenants that have no record yet.
@@ -146,7 +167,8 @@ fn combining_accent_warning(tenants: &[Tenant]) -> Option<String> {
 
 fn batches(file: TenantFile) -> Vec<TenantPatches> {
     let columns = file.columns.unwrap_or_default();
-    let patches = file.tenants.into_iter().map(|tenant| {
+    let tenants = batches::lookalikes_first(file.tenants, |tenant| Some(tenant.id.as_str()));
+    let patches = tenants.into_iter().map(|tenant| {
         let named = file.nulls.get(tenant.id.as_str()).unwrap_or(&columns);
         (tenant.id.to_string(), to_patch(tenant, named))
     });

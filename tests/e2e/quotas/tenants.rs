@@ -211,6 +211,21 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
 }
 
 #[test]
+fn an_import_stores_nothing_if_a_later_batch_would_be_rejected() {
+    let cluster = selling();
+    tenant(&cluster, "set zeta --plan gold");
+    let entries: String = (0..10_000).map(|number| format!("  t{number}: {{}}\n")).collect();
+    let file = format!("tenants:\n{entries}  zeta: {{}}\n");
+    std::fs::write(cluster.folder.path().join("file"), file).expect("written");
+
+    let import = cluster.run(&["tenant", "import", "file"]);
+
+    assert_fails(&import, "No tenants were set. Batch 2 of 2");
+    assert_fails(&import, "such as the plan gold of \"zeta\"");
+    assert_eq!(cluster.admin(0, "/v1/tenants").json()["count"], 1);
+}
+
+#[test]
 fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_be_cancelled() {
     // given a tenant that has used more than the plan `free` allows
     let cluster = selling();
