@@ -17,6 +17,7 @@ use std::sync::Arc;
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName, TenantId};
 use config::period::BillingAnchor;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +135,7 @@ pub enum TenantsChange {
     Merge(Vec<TenantUpdate>),
     Suspend(TenantId, Suspension),
     Resume(TenantId),
-    /// Replaces the tenant's scheduled change.
+    /// Adds to the tenant's scheduled change. Before [`Feature::MergedSchedules`], it replaces that.
     Schedule(Arc<ScheduledChange>),
     Unschedule(TenantId),
     ClosePeriod(Arc<PeriodClosure>),
@@ -195,6 +196,11 @@ pub enum TenantsError {
     ReasonTooLong,
     #[error("Quota \"{0}\" is no longer in the gateway configuration.")]
     UnknownQuota(QuotaName),
+    #[error(
+        "Tenant {0} has just got a scheduled change for another time, so nothing was changed. `quorumgate \
+         tenant show` prints it."
+    )]
+    OtherSchedule(TenantId),
     #[error(transparent)]
     Close(#[from] CloseError),
 }
@@ -363,7 +369,12 @@ impl Record for Tenants {
                 let record = &change.update.set;
                 self.check_records(std::slice::from_ref(record), capacity)?;
                 self.check_room_for_status(&record.id, capacity)?;
-                self.edit_status(&record.id, |status| status.scheduled = Some(Arc::clone(change)));
+                let merged = if entry.protocol.supports(Feature::MergedSchedules) {
+                    Arc::new(self.with_pending(change)?)
+                } else {
+                    Arc::clone(change)
+                };
+                self.edit_status(&record.id, |status| status.scheduled = Some(merged));
             }
             TenantsChange::Unschedule(id) => self.edit_status(id, |status| status.scheduled = None),
         }

@@ -278,3 +278,22 @@ fn a_new_leader_finishes_the_backlog_in_turns_with_tenant_changes() {
     assert_eq!(are_parts, [false, true, false, true]);
     assert_eq!(cluster.on_plan("free").len(), TENANTS);
 }
+
+#[test]
+fn a_second_schedule_replaces_the_first_only_before_the_protocol_switch() {
+    for (protocol, keeps_plan) in [(crate::PROTOCOL_MIN, false), (PROTOCOL_MAX, true)] {
+        let mut cluster = Downgrades(Ledger::with_protocol(protocol, 1, MONTHLY));
+        cluster.0.configure(MONTHLY, PLANS);
+        cluster.schedule(&id(0));
+
+        let update = update(&id(0), "billing_anchor: 2026-03-01");
+        cluster.change(TenantsChange::Schedule(Arc::new(ScheduledChange {
+            at: FEBRUARY,
+            period_of: None,
+            update,
+        })));
+
+        let set = &cluster.0.state.tenants().scheduled(&id(0)).expect("it is pending").update.set;
+        assert_eq!((set.plan.is_some(), set.billing_anchor.is_some()), (keeps_plan, true));
+    }
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::tenants::{ChangeTime, TenantPatch, TenantPatches, TenantUpdateQuery, TenantsSet};
 use config::ids::{QuotaName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use control::revisions;
@@ -14,7 +15,7 @@ use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate, TenantsChange, 
 use super::context::{TenantContext, can_override};
 use super::error::TenantError;
 use super::impact::{self, WriteKind};
-use super::schedule;
+use super::schedule::{self, Schedule};
 use crate::data_loss::Loss;
 
 pub(super) struct PreparedImport {
@@ -124,11 +125,14 @@ pub(super) fn update(
         ));
     };
 
-    let (change, warning) = schedule::resolve(context, update, at, query.period_of.as_ref())?;
-    let records = [change.update.merge(&context.view.tenants, &context.document)];
-    let mut report = impact::report(context, &records, WriteKind::Scheduled(change.at));
+    let Schedule { requested, merged, warning } =
+        schedule::resolve(context, update, at, query.period_of.as_ref())?;
+    let records = [merged.update.merge(&context.view.tenants, &context.document)];
+    let mut report = impact::report(context, &records, WriteKind::Scheduled(merged.at));
     report.warnings.extend(warning);
-    report.scheduled = Some(context.describe(&change));
+    report.scheduled = Some(context.describe(&merged));
+
+    let change = if context.view.protocol.supports(Feature::MergedSchedules) { requested } else { merged };
     Ok((TenantsChange::Schedule(Arc::new(change)), report))
 }
 

@@ -6,7 +6,7 @@ use api::tenants::ChangeTime;
 use config::amount::Amount;
 use config::ids::QuotaName;
 use config::period::PeriodKind;
-use config::quota::{Quota, Tenant};
+use config::quota::Quota;
 use state::accounts::Minute;
 use state::key::limit_id;
 use state::tenants::{ScheduledChange, TenantUpdate};
@@ -14,13 +14,20 @@ use state::tenants::{ScheduledChange, TenantUpdate};
 use super::context::{TenantContext, timestamp};
 use super::error::TenantError;
 
-/// Also returns a warning if the operator may have meant another billing period.
+pub(super) struct Schedule {
+    pub requested: ScheduledChange,
+    /// With the settings of the pending change that this node knows.
+    pub merged: ScheduledChange,
+    /// Set if the operator may have meant another billing period.
+    pub warning: Option<String>,
+}
+
 pub(super) fn resolve(
     context: &TenantContext,
     update: TenantUpdate,
     at: ChangeTime,
     period_of: Option<&QuotaName>,
-) -> Result<(ScheduledChange, Option<String>), TenantError> {
+) -> Result<Schedule, TenantError> {
     if !context.accounts.needs_calendar() {
         return Err(TenantError::NoCalendar);
     }
@@ -33,57 +40,18 @@ pub(super) fn resolve(
     };
 
     // The cluster applies a change that is due before it stores the next one.
-    match context.view.tenants.scheduled(&change.update.set.id) {
-        Some(pending) if pending.at > now => Ok((with_pending(context, pending, change)?, warning)),
-        _ => Ok((change, warning)),
-    }
-}
-
-/// A tenant has one scheduled change, so `change` must have the time of `pending`, or name all of its settings.
-fn with_pending(
-    context: &TenantContext,
-    pending: &ScheduledChange,
-    change: ScheduledChange,
-) -> Result<ScheduledChange, TenantError> {
-    let update = combined(&pending.update, &change.update);
-    if update == change.update {
-        return Ok(change);
-    }
-    if pending.at != change.at {
+    let Some(pending) = context.view.tenants.scheduled(&change.update.set.id).filter(|it| it.at > now) else {
+        return Ok(Schedule { merged: change.clone(), requested: change, warning });
+    };
+    let Some(merged) = change.added_to(pending) else {
         let pending = context.describe(pending);
         return Err(TenantError::OtherSchedule {
-            tenant: update.set.id,
+            tenant: change.update.set.id,
             change: pending.change.to_string(),
             at: pending.at,
         });
-    }
-    Ok(ScheduledChange { at: pending.at, period_of: pending.period_of, update })
-}
-
-/// `later`, with the settings that only `earlier` names.
-fn combined(earlier: &TenantUpdate, later: &TenantUpdate) -> TenantUpdate {
-    let for_plan = if later.removes_plan || later.set.plan.is_some() { later } else { earlier };
-    let for_anchor =
-        if later.removes_billing_anchor || later.set.billing_anchor.is_some() { later } else { earlier };
-
-    let is_kept =
-        |quota: &QuotaName| later.set.limit(quota).is_none() && !later.removed_limits.contains(quota);
-    let limits = earlier.set.all_limits().filter(|(quota, _)| is_kept(quota)).chain(later.set.all_limits());
-    let removed = earlier.removed_limits.iter().filter(|quota| is_kept(quota)).chain(&later.removed_limits);
-
-    let set = Tenant {
-        id: later.set.id.clone(),
-        plan: for_plan.set.plan.clone(),
-        limits: limits.map(|(quota, limit)| (quota.clone(), limit)).collect(),
-        billing_anchor: for_anchor.set.billing_anchor,
     };
-    TenantUpdate {
-        set: set.into(),
-        removes_plan: for_plan.removes_plan,
-        removes_billing_anchor: for_anchor.removes_billing_anchor,
-        removed_limits: removed.cloned().collect(),
-        expected: later.expected.clone(),
-    }
+    Ok(Schedule { requested: change, merged, warning })
 }
 
 fn at_period_end(

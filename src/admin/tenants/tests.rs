@@ -214,6 +214,25 @@ fn a_second_schedule_cancels_no_setting_that_it_does_not_name() {
 }
 
 #[test]
+fn simultaneous_schedules_do_not_overwrite_each_other() {
+    let mut fixture = Fixture::new(SELLING);
+    let context = fixture.context();
+    let changes = [
+        (json!({"plan": "free"}), "period-end"),
+        (json!({"limits": {"monthly": 3}}), "period-end"),
+        (json!({"limits": {"minutely": 2}}), "2027-03-01T00:00Z"),
+    ];
+
+    for (patch, at) in changes {
+        let query = from_value(json!({"at": at})).unwrap();
+        fixture.commit(prepare::update(&context, "acme", from_value(patch).unwrap(), query).unwrap().0);
+    }
+
+    let scheduled = read::status(&fixture.context(), &acme()).scheduled.unwrap();
+    assert_eq!(scheduled.to_string(), "plan free, monthly=3 at 2027-02-01T00:00:00Z");
+}
+
+#[test]
 fn a_removal_is_rejected_if_it_raises_the_limit_of_a_working_key() {
     let expiry = world::UnixMs(1_000);
     for (settings, is_raised) in [

@@ -31,6 +31,21 @@ pub struct ScheduledChange {
     pub update: TenantUpdate,
 }
 
+impl ScheduledChange {
+    /// The change that stands for both, because a tenant has only one. `None` unless this change has the time
+    /// of `pending`, or names all of its settings.
+    pub fn added_to(&self, pending: &Self) -> Option<Self> {
+        let update = pending.update.followed_by(&self.update);
+        if update == self.update {
+            Some(self.clone())
+        } else if self.at == pending.at {
+            Some(Self { update, ..*pending })
+        } else {
+            None
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantStatus {
     pub suspension: Option<Suspension>,
@@ -97,6 +112,13 @@ impl Tenants {
             self.status_count += 1;
             self.statuses.set(id.clone(), status);
         }
+    }
+
+    /// `change` with the settings of its tenant's pending change.
+    pub(super) fn with_pending(&self, change: &ScheduledChange) -> Result<ScheduledChange, TenantsError> {
+        let id = &change.update.set.id;
+        let Some(pending) = self.scheduled(id) else { return Ok(change.clone()) };
+        change.added_to(pending).ok_or_else(|| TenantsError::OtherSchedule(id.clone()))
     }
 
     pub(crate) fn reschedule(&mut self, id: &TenantId, at: Minute) {

@@ -43,6 +43,32 @@ impl TenantUpdate {
         };
         Tenant { id: current.id, plan, limits, billing_anchor }.into()
     }
+
+    /// `later`, with the settings that only this update names.
+    pub(super) fn followed_by(&self, later: &Self) -> Self {
+        let for_plan = if later.removes_plan || later.set.plan.is_some() { later } else { self };
+        let for_anchor =
+            if later.removes_billing_anchor || later.set.billing_anchor.is_some() { later } else { self };
+
+        let is_kept =
+            |quota: &QuotaName| later.set.limit(quota).is_none() && !later.removed_limits.contains(quota);
+        let limits = self.set.all_limits().filter(|(quota, _)| is_kept(quota)).chain(later.set.all_limits());
+        let removed = self.removed_limits.iter().filter(|quota| is_kept(quota)).chain(&later.removed_limits);
+
+        let set = Tenant {
+            id: later.set.id.clone(),
+            plan: for_plan.set.plan.clone(),
+            limits: limits.map(|(quota, limit)| (quota.clone(), limit)).collect(),
+            billing_anchor: for_anchor.set.billing_anchor,
+        };
+        Self {
+            set: set.into(),
+            removes_plan: for_plan.removes_plan,
+            removes_billing_anchor: for_anchor.removes_billing_anchor,
+            removed_limits: removed.cloned().collect(),
+            expected: later.expected.clone(),
+        }
+    }
 }
 
 impl Tenants {
