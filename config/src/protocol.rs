@@ -39,6 +39,8 @@ features! {
     RemovedQuotaLimits: 12,
     /// The state machine adds a scheduled change to the tenant's pending one, instead of replacing that.
     MergedSchedules: 12,
+    /// The keyring remembers the tenants of deleted API keys.
+    DeletedKeyTenants: 12,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

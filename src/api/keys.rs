@@ -187,8 +187,7 @@ pub struct CreateKeyRequest {
     /// tenant and scopes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub migrate: bool,
-    /// Create the key even if its secret was revoked, or its name has usage or credit in a quota with
-    /// `key: client`.
+    /// Create the key even if its secret was revoked, or it would inherit another tenant's usage or credit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
     /// The key's own limits in quotas that are keyed by client, in the syntax of the gateway configuration.

@@ -59,8 +59,7 @@ enum KeyCommand {
         /// Import an existing key by the SHA-256 of its secret, in hexadecimal or base64.
         #[arg(long, value_name = "HASH", conflicts_with = "from_stdin")]
         sha256: Option<String>,
-        /// Create the key even if its secret was revoked, or its name has usage or credit in a quota with
-        /// `key: client`.
+        /// Create the key even if its secret was revoked, or it would inherit another tenant's usage or credit.
         #[arg(long)]
         allow_data_loss: bool,
         #[command(flatten)]
@@ -76,8 +75,7 @@ enum KeyCommand {
         /// Validate the file against the cluster, without changing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Import keys even if their secrets were revoked, or their names have usage or credit in a quota with
-        /// `key: client`.
+        /// Import keys even if their secrets were revoked, or they would inherit another tenant's usage or credit.
         #[arg(long)]
         allow_data_loss: bool,
         #[command(flatten)]

@@ -141,6 +141,8 @@ pub enum PartV1 {
     ListedAsPrevious,
     /// The log index of the last purge of the response cache.
     LastCachePurge(u64),
+    /// At most `PART_MAX` deleted API keys, each with its tenant and the log index of its deletion.
+    DeletedKeys(Vec<(KeyName, TenantId, u64)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

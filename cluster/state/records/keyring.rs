@@ -7,6 +7,7 @@
 mod api_keys;
 mod by_tenant;
 mod cookie_key;
+mod deleted_keys;
 mod key_edits;
 mod key_settings;
 mod key_table;
@@ -17,11 +18,13 @@ mod revoked_secrets;
 pub(crate) mod tests;
 
 use config::ids::{KeyName, TenantId};
+use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
 pub use self::api_keys::{ApiKey, KeyCapacity, KeyHash};
 use self::cookie_key::CookieKey;
+use self::deleted_keys::DeletedKeys;
 pub use self::key_edits::KeyEdit;
 use self::key_edits::PausedKeys;
 use self::key_settings::SettingsTable;
@@ -187,6 +190,7 @@ pub struct Keyring {
     settings: SettingsTable,
     paused: PausedKeys,
     revoked_secrets: RevokedSecrets,
+    deleted: DeletedKeys,
     revocations: Revocations,
     pub(crate) operators: Operators,
     cookie_key: CookieKey,
@@ -237,6 +241,9 @@ impl Record for Keyring {
                 if !old_rules.before_key_lifecycle() {
                     self.remember_revoked_secrets(name, entry.index);
                 }
+                if entry.protocol.supports(Feature::DeletedKeyTenants) {
+                    self.remember_tenant(name, entry.index);
+                }
                 self.delete(name);
             }
             KeyringChange::Used(uses) => {
@@ -282,6 +289,7 @@ impl Record for Keyring {
         into.unless_default(&self.settings.digest);
         into.unless_default(&self.paused.digest);
         self.revoked_secrets.digest(into);
+        into.unless_default(&self.deleted.digest);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -301,6 +309,7 @@ impl Record for Keyring {
             .chain(in_parts(settings, SETTINGS_PER_PART).map(PartV1::KeySettings))
             .chain(in_parts(self.paused.names(), PART_MAX).map(PartV1::PausedKeys))
             .chain(in_parts(self.revoked_secrets.all(), PART_MAX).map(PartV1::RevokedSecrets))
+            .chain(in_parts(self.deleted.all(), PART_MAX).map(PartV1::DeletedKeys))
             .chain(self.cookie_key().map(PartV1::CookieKey));
         Box::new(parts)
     }
@@ -323,6 +332,9 @@ impl Record for Keyring {
             PartV1::KeySettings(all) => all.into_iter().for_each(|(name, it)| self.set_settings(&name, it)),
             PartV1::PausedKeys(names) => names.iter().for_each(|name| self.paused.set(name, true)),
             PartV1::RevokedSecrets(all) => self.revoked_secrets.restore(all),
+            PartV1::DeletedKeys(all) => {
+                all.into_iter().for_each(|(name, tenant, index)| self.deleted.add(name, tenant, index));
+            }
             other => return Some(other),
         }
         None

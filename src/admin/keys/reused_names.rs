@@ -1,7 +1,7 @@
 //! Keeps a tenant's new API key from inheriting the usage and credit of another tenant's deleted key.
 //!
-//! A quota with `key: client` counts by the key's name alone. Its accounts do not record a tenant, so a name
-//! that has such an account is rejected for every tenant.
+//! A quota with `key: client` counts by the key's name alone. If a name has such an account, only the tenant
+//! of its last key may use it again.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,14 @@ fn counts_by_name(quota: &Quota) -> bool {
 
 /// It can visit all accounts, so it belongs on a blocking thread.
 pub(super) fn loss(view: &View, accounts: &Accounts, keys: &[ApiKey]) -> Option<Loss> {
-    let new = keys.iter().filter(|key| key.tenant.is_some() && view.keyring.key(&key.name).is_none());
-    let names: BTreeSet<&str> = new.map(|key| key.name.as_str()).collect();
+    let is_new_owner = |key: &&ApiKey| {
+        view.keyring.key(&key.name).is_none()
+            && key.tenant.as_ref() != view.keyring.tenant_of_deleted(&key.name)
+    };
+    let names: BTreeSet<&str> = keys.iter().filter(is_new_owner).map(|key| key.name.as_str()).collect();
+    if names.is_empty() {
+        return None;
+    }
 
     let row = inherited_account(view, accounts, &names)?;
     Some(Loss::InheritedAccount { key: row.label.client()?.to_owned(), quota: row.quota.name.clone() })

@@ -155,7 +155,7 @@ fn without_issuers_a_token_that_matches_no_key_is_rejected_and_not_recorded() {
 }
 
 #[test]
-fn a_reused_name_inherits_no_credit_that_may_be_another_tenants() {
+fn a_reused_name_inherits_credit_only_within_its_tenant() {
     for (parts, flags, is_shared) in [
         ("client", "", true),
         ("[client, route]", " --route orders", true),
@@ -174,7 +174,10 @@ fn a_reused_name_inherits_no_credit_that_may_be_another_tenants() {
 
         if is_shared {
             assert_fails(&reused, "would inherit the usage and credit");
-            run(&cluster, "key create ci --tenant acme --allow-data-loss");
+            assert_fails(&cluster.run(&["key", "create", "ci"]), "would inherit the usage and credit");
+            run(&cluster, "key create ci --tenant acme");
+            run(&cluster, "key delete ci");
+            run(&cluster, "key create ci --tenant globex --allow-data-loss");
         } else {
             ok(&reused);
         }

@@ -196,7 +196,7 @@ routes:
     assert!(warnings.contains("48 requests of unspent credit in quota credit"), "{warnings}");
     assert!(warnings.contains("7 requests of unspent credit in quota calls"), "{warnings}");
     assert!(!run("key create ci --tenant globex").status.success());
-    cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme --allow-data-loss")));
+    cluster.spend(1, "/paid", &ok(&run("key create ci --tenant acme")));
 }
 
 const BY_CUSTOMER: &str = "

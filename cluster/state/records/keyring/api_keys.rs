@@ -189,6 +189,7 @@ impl Keyring {
         old_rules.key_capacity().check(self.key_count(), share)?;
 
         self.revoked_secrets.remove(&key.hash);
+        self.deleted.remove(&key.name);
         self.api_keys.insert(key.clone());
         Ok(())
     }
