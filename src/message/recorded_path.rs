@@ -4,16 +4,13 @@
 //! every segment that looks random is masked, although that also hides UUIDs and digests. The query is never
 //! copied.
 
+use config::redaction::looks_random;
 use percent_encoding::percent_decode_str;
 use smallvec::SmallVec;
 
 use super::redaction::holds_credential;
 
 const BYTES_MAX: usize = 256;
-/// A shorter segment is shown, unless it begins like a JWT or an API key.
-const SECRET_BYTES_MIN: usize = 15;
-/// A longer run of lower-case letters is not a word.
-const WORD_BYTES_MAX: usize = 19;
 const MASK: &str = "...";
 
 /// A copy of the beginning of a path. A reference would keep the connection's read buffer alive during a
@@ -55,25 +52,7 @@ fn may_be_sensitive(segment: &str) -> bool {
         .split_once('@')
         .is_some_and(|(user, host)| user.contains(':') || (!user.is_empty() && host.contains('.')));
     // `=` occurs in base64, and in a query whose `?` was encoded or forgotten.
-    if has_user || segment.contains('=') || holds_credential(segment) {
-        return true;
-    }
-
-    let mut words = segment.split(|char: char| !char.is_ascii_alphanumeric());
-    segment.len() >= SECRET_BYTES_MIN && !words.all(is_word)
-}
-
-/// Whether a run of letters and digits reads like `invoices`, `ListBooks`, `README`, `oauth2` or `2026`.
-fn is_word(run: &str) -> bool {
-    let letters = run.trim_end_matches(|char: char| char.is_ascii_digit());
-    if run.len() - letters.len() > 4 || letters.contains(|char: char| char.is_ascii_digit()) {
-        return false;
-    }
-
-    let is_capital = |char: char| char.is_ascii_uppercase();
-    let is_acronym = letters.len() <= 8 && letters.chars().all(is_capital);
-    let has_few_capitals = letters.matches(is_capital).count() <= letters.len().div_ceil(5);
-    is_acronym || (has_few_capitals && letters.split(is_capital).all(|word| word.len() <= WORD_BYTES_MAX))
+    has_user || segment.contains('=') || holds_credential(segment) || looks_random(segment)
 }
 
 #[cfg(test)]

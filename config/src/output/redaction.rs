@@ -11,12 +11,18 @@ use crate::headers::{EditValue, HeaderValues, Headers, Templated};
 use crate::matching::{Condition, Match};
 use crate::route::{Charge, Route};
 use crate::template::{HeaderTemplate, TargetTemplate};
+use crate::web_url::WebUrl;
 
 /// Stands for a value that the reader may not see.
 pub const REDACTED: &str = "(redacted)";
 
-/// Replaces password hashes, the header values and queries that are sent to upstreams and auth services, the
-/// values that routes match, and expressions, which may compare a header with a secret.
+/// A shorter path segment does not look random.
+const RANDOM_BYTES_MIN: usize = 15;
+/// A longer run of lower-case letters is not a word.
+const WORD_BYTES_MAX: usize = 19;
+
+/// Replaces password hashes, the header values, queries and random path segments that are sent to upstreams
+/// and auth services, the values that routes match, and expressions, which may compare a header with a secret.
 pub fn redact_secrets(configuration: &mut GatewayConfiguration) {
     let mut placeholders = BTreeMap::new();
     for route in &mut configuration.routes {
@@ -35,38 +41,78 @@ pub fn redact_secrets(configuration: &mut GatewayConfiguration) {
         redact_expressions(&mut defaults.require, &mut defaults.values, &mut defaults.charges);
     }
 
-    for service in configuration.issuers.iter_mut().filter_map(|issuer| issuer.service.as_mut()) {
-        redact_service(service);
+    for issuer in &mut configuration.issuers {
+        if let Some(service) = &mut issuer.service {
+            redact_service(service);
+        }
+        let introspection_url = issuer.introspection.iter_mut().map(|introspection| &mut introspection.url);
+        issuer.jwks_url.iter_mut().chain(introspection_url).for_each(redact_url);
     }
 
     let checks = configuration.upstreams.iter_mut().filter_map(|upstream| upstream.health_check.as_mut());
-    checks.filter_map(|check| check.path.as_mut()).for_each(redact_query);
+    checks.filter_map(|check| check.path.as_mut()).for_each(redact_target);
 }
 
 fn redact_service(service: &mut ForwardAuth) {
     redact_values(&mut service.headers);
-    redact_query(&mut service.path);
+    redact_target(&mut service.path);
     service.context.values_mut().for_each(|value| REDACTED.clone_into(value));
 }
 
-/// Some APIs take their key in the query.
-fn redact_query(target: &mut String) {
-    if let Some((path, _)) = target.split_once('?') {
-        *target = format!("{path}?{REDACTED}");
+/// Some APIs take their key in the query, and webhooks in the path.
+fn redact_target(target: &mut String) {
+    let (path, has_query) = target.split_once('?').map_or((target.as_str(), false), |(path, _)| (path, true));
+    let segments = path.split('/').map(|segment| if looks_random(segment) { REDACTED } else { segment });
+    let path = Vec::from_iter(segments).join("/");
+    *target = if has_query { format!("{path}?{REDACTED}") } else { path };
+}
+
+fn redact_url(url: &mut WebUrl) {
+    let mut target = url.path.clone();
+    redact_target(&mut target);
+    if target == url.path {
+        return;
     }
+
+    // The placeholder can make a URL too long.
+    let origin = url.origin();
+    let redacted = WebUrl::parse(&format!("{origin}{target}")).or_else(|_| WebUrl::parse(&origin));
+    *url = redacted.expect("the origin is from a valid URL");
 }
 
 fn redact_rewrite(route: &mut Route) {
     let Some(path) = route.rewrite.as_mut().and_then(|rewrite| rewrite.path.as_mut()) else { return };
-    let NewPath::Template(template) = &*path else { return };
+    match path {
+        NewPath::Path(target) | NewPath::Prefix(target) => redact_target(target),
+        NewPath::Template(template) => {
+            let mut target = template.as_str().to_owned();
+            redact_target(&mut target);
+            // The placeholder can make a template too long, or replace its only capture.
+            *path = match TargetTemplate::parse(&target) {
+                Ok(template) => NewPath::Template(template),
+                Err(_) => NewPath::Path(format!("/{REDACTED}")),
+            };
+        }
+    }
+}
 
-    let mut target = template.as_str().to_owned();
-    redact_query(&mut target);
-    // The placeholder can make a template too long.
-    *path = match TargetTemplate::parse(&target) {
-        Ok(template) => NewPath::Template(template),
-        Err(_) => NewPath::Path("/redacted".to_owned()),
-    };
+/// Whether a path segment is long and does not consist of words, like a token, a UUID or a digest.
+pub fn looks_random(segment: &str) -> bool {
+    let mut words = segment.split(|char: char| !char.is_ascii_alphanumeric());
+    segment.len() >= RANDOM_BYTES_MIN && !words.all(is_word)
+}
+
+/// Whether a run of letters and digits reads like `invoices`, `ListBooks`, `README`, `oauth2` or `2026`.
+fn is_word(run: &str) -> bool {
+    let letters = run.trim_end_matches(|char: char| char.is_ascii_digit());
+    if run.len() - letters.len() > 4 || letters.contains(|char: char| char.is_ascii_digit()) {
+        return false;
+    }
+
+    let is_capital = |char: char| char.is_ascii_uppercase();
+    let is_acronym = letters.len() <= 8 && letters.chars().all(is_capital);
+    let has_few_capitals = letters.matches(is_capital).count() <= letters.len().div_ceil(5);
+    is_acronym || (has_few_capitals && letters.split(is_capital).all(|word| word.len() <= WORD_BYTES_MAX))
 }
 
 /// Replaces a route's password hashes, and the headers for its auth service. Returns whether it had any.
@@ -131,6 +177,8 @@ mod tests {
 
     const TEXT: &str = r#"
 upstreams: {a: {endpoints: "http://127.0.0.1:1", health_check: {path: "/up?token=hunter2"}}}
+issuers:
+  main: {issuer: "https://id.example", audiences: [a], jwks_url: "https://id.example/keys?key=hunter2"}
 route_defaults:
   headers: {request: {add: {x-default: hunter2}}}
   require: {cdn: "request.headers['x-cdn'] == 'hunter2'"}
@@ -146,6 +194,13 @@ routes:
     access: public
     rewrite: {template: "/geocode?key=hunter2"}
     forward_auth: {upstream: a, path: "/check?key=hunter2", headers: {x-gateway: hunter2}}
+  - {name: hook, match: {path: /hook}, upstream: a, access: {issuers: [main]}, rewrite: {path: /services/hunter2AbCd3fGh1jK}}
+  - {name: rpc, match: {path: /rpc}, upstream: a, access: public, rewrite: {prefix: /v2/hunter2AbCd3fGh1jK}}
+  - name: bot
+    match: {path: {template: "/bot/{call}"}}
+    upstream: a
+    access: public
+    rewrite: {template: "/bot1:hunter2AbCd3fGh1jK/{call}"}
 "#;
 
     #[test]
@@ -158,6 +213,7 @@ routes:
             !yaml.contains("hunter2") && !configuration.to_canonical_json().contains("hunter2"),
             "{yaml}"
         );
-        assert_eq!(gateway::parse(&yaml).expect("it is still valid").value.routes.len(), 2);
+        assert_eq!(gateway::parse(&yaml).expect("it is still valid").value.routes.len(), 5);
+        assert!(yaml.contains("/v2/(redacted)") && yaml.contains("/(redacted)/{call}"), "{yaml}");
     }
 }
