@@ -19,7 +19,7 @@ const NOTES: &str = "Differences from reality";
 pub const WHOLE_LOG: &str = "The whole log";
 const DISAGREES: &str = "The first configuration disagrees with the log, so these results are not reliable.";
 const DISAGREEMENT_ADVICE: &str = "Pass the configuration that wrote the log, the logs of all nodes, and --tenants. \
-     If you have, the cause is the own limit of an API key, or one of the differences from reality.";
+     If you have, the cause is one of the differences from reality.";
 
 pub fn text(summary: &Summary<'_>) -> String {
     let mut text = disagreements(&summary.disagreements);

@@ -3,7 +3,7 @@
 //! Simulated clients do not send the logged paths, so expressions cannot be evaluated there. The whole log has
 //! already decided which requests they reject. The cluster must not reject others, so a charge with
 //! expressions has the lowest cost of any logged request, or is left out. So is one whose key the
-//! simulated clients do not have, such as a header.
+//! simulated clients do not have, such as a header, and one in which an API key has its own limit.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ impl Replayable {
             for charge in std::mem::take(&mut route.charges) {
                 let [real, simulated] = [written, &revision.document]
                     .map(|it| it.quota(charge.quota.as_str()).map(|quota| &quota.key));
-                if real != simulated {
+                if real != simulated || usage.own_limits.contains(charge.quota.as_str()) {
                     undercharged.insert(charge.quota.to_string());
                     continue;
                 }

@@ -8,6 +8,7 @@
 //! expressions   rules and the terms of charges, evaluated on what was logged
 //! policy        the rules and charges of a route
 //! opening       the usage and credit at the start of the log, as far as its lines show them
+//! own_limits    the API keys that have their own limits, as far as the log shows them
 //! ledger        the buckets and counters of one configuration
 //! admission     what one configuration decides
 //! agreement     compares the first configuration with the logged statuses
@@ -26,6 +27,7 @@ mod expressions;
 mod harm;
 mod ledger;
 mod opening;
+mod own_limits;
 mod policy;
 pub mod report;
 mod request;
@@ -40,6 +42,7 @@ use self::admission::{Admission, Baseline};
 use self::agreement::Agreement;
 use self::harm::Harm;
 use self::opening::Opening;
+use self::own_limits::OwnLimits;
 use self::policy::Costs;
 pub use self::request::LoggedRequest;
 use self::tally::Tally;
@@ -67,6 +70,8 @@ pub struct Usage {
     pub costs: Costs,
     /// The quotas of which the log shows grants.
     pub credits: BTreeSet<String>,
+    /// The quotas in which the log shows that an API key has its own limit.
+    pub own_limits: BTreeSet<String>,
 }
 
 impl WholeLog {
@@ -82,8 +87,11 @@ impl WholeLog {
         notes: &mut Vec<String>,
     ) -> Result<(Self, Vec<Usage>), LogError> {
         let opening = Opening::infer(log, &routers[0], has_all_tenants)?;
-        let admission =
-            |(index, router)| Admission::new(index, router, &routers[0], &opening, log, has_all_tenants);
+        let own_limits = OwnLimits::infer(log, &routers[0], &opening, has_all_tenants)?;
+        notes.extend(own_limits.note());
+        let admission = |(index, router)| {
+            Admission::new(index, router, &routers[0], &opening, &own_limits, log, has_all_tenants)
+        };
         let mut admissions = Vec::from_iter(routers.iter().enumerate().map(admission));
         let mut tally = Tally::default();
         let mut agreement = Agreement::default();

@@ -13,6 +13,7 @@ use super::Usage;
 use super::expressions::Failure;
 use super::ledger::{Debit, Ledger, Shortage};
 use super::opening::Opening;
+use super::own_limits::OwnLimits;
 use super::policy::{ChargePolicy, Costs, CredentialChange, Policy, is_reported};
 use super::request::{Gap, LoggedRequest};
 use crate::setup::client::KnownRejection;
@@ -88,6 +89,7 @@ pub(super) struct Admission<'r> {
     router: &'r Router<'r>,
     first: &'r Router<'r>,
     opening: &'r Opening<'r>,
+    own_limits: &'r OwnLimits,
     /// Without `--tenants`, a tenant that the configuration does not name may have any plan.
     has_all_tenants: bool,
     /// By the route here and the route in the first configuration.
@@ -114,6 +116,7 @@ impl<'r> Admission<'r> {
         router: &'r Router<'r>,
         first: &'r Router<'r>,
         opening: &'r Opening<'r>,
+        own_limits: &'r OwnLimits,
         log: &AccessLog,
         has_all_tenants: bool,
     ) -> Self {
@@ -123,6 +126,7 @@ impl<'r> Admission<'r> {
             router,
             first,
             opening,
+            own_limits,
             has_all_tenants,
             policies: BTreeMap::new(),
             ledger,
@@ -364,6 +368,9 @@ impl<'r> Admission<'r> {
         let quota = policy.quota;
         let configuration = &self.router.revision.written;
         let bucket = request.caller.bucket(request.entry, configuration, route, quota, &terms.key_values)?;
+        if self.own_limits.applies(request, quota) {
+            return Err(Gap::input("the API key's own limit", quota.name.as_str()));
+        }
 
         let reserved = policy.charge.cost.reservation().and_then(|amount| quota.unit.scale(amount).ok());
         if is_reported(&policy.charge.cost) {
@@ -394,7 +401,8 @@ impl<'r> Admission<'r> {
 
     pub(super) fn into_usage(self) -> Usage {
         let credits = self.opening.credits(self.router.revision);
-        Usage { demand: self.ledger.into_demand(), costs: self.costs, credits }
+        let own_limits = self.own_limits.quotas(&self.router.revision.written.quotas);
+        Usage { demand: self.ledger.into_demand(), costs: self.costs, credits, own_limits }
     }
 }
 

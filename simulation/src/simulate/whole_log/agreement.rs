@@ -41,7 +41,7 @@ struct Mismatch {
 
 /// The 429s of one caller.
 #[derive(Default)]
-struct Limited {
+pub(super) struct Limited {
     logged: u64,
     /// The logged ones that the first configuration does not give, but may have another cause.
     uncertain: u64,
@@ -49,6 +49,33 @@ struct Limited {
 }
 
 impl Limited {
+    /// Whether the request is valid, and has a logged or a predicted 429.
+    pub(super) fn counts(request: &LoggedRequest<'_>, decision: &Decision) -> bool {
+        request.is_valid && (decision.status() == Some(429) || request.entry.is_over_limit())
+    }
+
+    /// `has_earlier_usage`: whether usage from before the log can explain a 429 of the request.
+    pub(super) fn add(
+        &mut self,
+        entry: &Entry,
+        decision: &Decision,
+        route: Option<&Route>,
+        has_earlier_usage: bool,
+    ) {
+        let is_predicted = decision.status() == Some(429);
+        let is_undecided =
+            matches!(decision, Decision::Unknown(_)) && route.is_some_and(|it| !it.charges.is_empty());
+        let is_uncertain = has_earlier_usage || is_undecided || may_have_other_cause(entry);
+
+        self.uncertain += u64::from(!is_predicted && is_uncertain);
+        self.logged += u64::from(entry.is_over_limit());
+        self.predicted += u64::from(is_predicted);
+    }
+
+    pub(super) fn differs(&self) -> bool {
+        self.difference() > LIMITED_TOLERANCE + self.logged.max(self.predicted) / 10
+    }
+
     /// How far the prediction is outside of what the log allows.
     fn difference(&self) -> u64 {
         self.predicted.abs_diff(self.predicted.clamp(self.logged - self.uncertain, self.logged))
@@ -56,7 +83,7 @@ impl Limited {
 }
 
 impl Agreement {
-    /// `has_earlier_usage`: whether usage from before the log can explain a 429 of the request.
+    /// For `has_earlier_usage`, see [`Limited::add`].
     pub(super) fn add(
         &mut self,
         request: &LoggedRequest<'_>,
@@ -69,8 +96,7 @@ impl Agreement {
         let route = first.route(name);
         let decision = &decisions[0];
 
-        let is_predicted = decision.status() == Some(429);
-        if request.is_valid && (is_predicted || entry.is_over_limit()) {
+        if Limited::counts(request, decision) {
             // A request that is rejected before authentication is logged without its tenant.
             let is_by_address = route.is_some_and(|route| counts_by_address(route, first));
             let mut caller =
@@ -78,14 +104,7 @@ impl Agreement {
             if self.limited.len() >= CALLERS_MAX && !self.limited.contains_key(&caller) {
                 OTHERS.clone_into(&mut caller);
             }
-            let is_undecided =
-                matches!(decision, Decision::Unknown(_)) && route.is_some_and(|it| !it.charges.is_empty());
-            let is_uncertain = has_earlier_usage || is_undecided || may_have_other_cause(entry);
-
-            let limited = self.limited.entry(caller).or_default();
-            limited.uncertain += u64::from(!is_predicted && is_uncertain);
-            limited.logged += u64::from(entry.is_over_limit());
-            limited.predicted += u64::from(is_predicted);
+            self.limited.entry(caller).or_default().add(entry, decision, route, has_earlier_usage);
             return;
         }
 
@@ -138,9 +157,7 @@ impl Agreement {
     }
 
     fn differing_callers(&self) -> impl Iterator<Item = (&String, &Limited)> {
-        self.limited
-            .iter()
-            .filter(|(_, it)| it.difference() > LIMITED_TOLERANCE + it.logged.max(it.predicted) / 10)
+        self.limited.iter().filter(|(_, it)| it.differs())
     }
 
     pub(super) fn bound_note(&self) -> Option<String> {

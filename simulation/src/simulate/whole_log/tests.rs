@@ -330,6 +330,32 @@ fn a_429_that_the_log_cannot_attribute_is_no_disagreement() {
 }
 
 #[test]
+fn the_own_limit_of_an_api_key_is_no_disagreement() {
+    // given a key that was served beyond the default, one that was limited below it, and one without a limit
+    let before = shop("rate: {key: [tenant, client], limit: 10/min}", "quotas: [rate]");
+    let limited = json!({"client": "low", "status": 429, "reason": "over-quota", "upstream_us": null});
+    let log = burst(0, 8, &json!({"client": "plain"}))
+        + &burst(0, 30, &json!({"client": "high"}))
+        + &burst(HOUR_MS, 2, &json!({"client": "low"}))
+        + &burst(HOUR_MS + 1_000, 6, &limited);
+
+    // when nothing changes, then the logged statuses apply
+    let experiment = prepare(&[&before, &before], &log);
+    assert!(experiment.cases[0].plan.setup.gateway[0].document.routes[0].charges.is_empty());
+    let unchanged = experiment.whole_log.expect("it has a log");
+    assert_eq!(unchanged.disagreements, [""; 0]);
+    assert_eq!([unchanged.evaluated, unchanged.newly_rejected], [46, 0]);
+
+    // when the default is lowered, then only the key that has it is evaluated
+    let lowered = report(&[&before, &before.replace("10/min", "5/min")], &log);
+    assert_eq!(harm(&lowered), ["3 acme 429 rate"]);
+    assert_eq!(lowered.evaluated, 8);
+
+    // and a limit per tenant is no key's own
+    assert_eq!(report(&[&before.replace("[tenant, client]", "tenant")], &log).disagreements.len(), 1);
+}
+
+#[test]
 fn a_response_that_needs_no_key_is_no_disagreement() {
     let contract = burst(0, 2, &json!({"tenant": null, "upstream_us": null}));
 
