@@ -4,7 +4,7 @@
 //! new fingerprint once every voter has it. A majority is not enough: after an operator has replaced a leaked
 //! secret on one node, the others would bring it back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +56,14 @@ impl Monitor {
         }
         let local = self.missing_secrets(added.clone()).await;
         let responses = self.fan_out(&MonitorQuery::MissingSecrets(added), local).await;
-        responses
-            .into_iter()
-            .filter_map(|(node, missing)| SecretGap::of(node, missing.ok().flatten()))
-            .collect()
+        let mut responses = BTreeMap::from_iter(responses);
+
+        // An overloaded node sends no query at all, so a member may be missing from the responses.
+        let gap = |name: String| {
+            let missing = responses.remove(&name).and_then(|response| response.ok().flatten());
+            SecretGap::of(name, missing)
+        };
+        view.members.iter().map(|member| member.name.to_string()).filter_map(gap).collect()
     }
 
     /// A secret of the active configuration that this node lacks.
