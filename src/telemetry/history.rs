@@ -119,12 +119,12 @@ fn merge(earlier: TrafficPoint, later: TrafficPoint) -> TrafficPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recorder::{Recorder, ResponseSample};
+    use crate::recorder::{MAINTENANCE, Recorder, ResponseSample};
 
     #[test]
-    fn the_503_of_a_rule_is_a_rejection_and_any_other_is_a_failure() {
+    fn a_planned_503_is_a_rejection_and_any_other_is_a_failure() {
         let recorder = Recorder::new();
-        for rejection in [Some("rule-not-met"), Some("overloaded"), None] {
+        for rejection in [Some("rule-not-met"), Some(MAINTENANCE), Some("overloaded"), None] {
             recorder.responded(&ResponseSample {
                 route: None,
                 objectives: None,
@@ -141,7 +141,7 @@ mod tests {
 
         let point = difference(&Tally::default().into(), &tally.into(), 0);
 
-        assert_eq!((point.rejected, point.failed), (1, 2));
+        assert_eq!((point.rejected, point.failed), (2, 2));
     }
 
     #[test]

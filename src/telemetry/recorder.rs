@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::cluster::RequestTotals;
+use config::action::Action;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName, VersionName};
 use config::slo::Objectives;
 use hdrhistogram::Histogram;
@@ -24,6 +25,9 @@ use super::tcp::TcpTally;
 use super::tenant_counts::TenantCounts;
 use super::worker_load::{LoadChange, LoadTracker, WorkerLoad};
 
+/// The reason in metrics for the 503 of a route with `respond`.
+pub(crate) const MAINTENANCE: &str = "maintenance";
+
 /// The properties of a response that metrics record.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseSample<'a> {
@@ -35,7 +39,7 @@ pub struct ResponseSample<'a> {
     pub status: u16,
     /// The selected upstream. `None` unless the route has several and the request reached upstream selection.
     pub branch: Option<&'a UpstreamName>,
-    /// `Rejection::slug`. `None` if the upstream or the route itself responded.
+    /// `Rejection::slug`, or `maintenance`. `None` for any other response of the upstream or the route.
     pub rejection: Option<&'static str>,
     /// Time from the complete request head to the response head.
     pub total: Duration,
@@ -77,8 +81,9 @@ impl ExchangeObserver for Recorder {
             *tally.classes.entry(class).or_default() += 1;
         }
 
+        let is_maintenance = is_maintenance(exchange);
         let objectives = match &exchange.rule {
-            Some(rule) if !exchange.is_rejected() => rule.route.slo.as_ref(),
+            Some(rule) if !exchange.is_rejected() && !is_maintenance => rule.route.slo.as_ref(),
             _ => None,
         };
         tally.record(&ResponseSample {
@@ -87,11 +92,18 @@ impl ExchangeObserver for Recorder {
             method: &exchange.method,
             status: exchange.status,
             branch: exchange.branch(),
-            rejection: exchange.reason(),
+            rejection: if is_maintenance { Some(MAINTENANCE) } else { exchange.reason() },
             total: exchange.head_after,
             upstream: exchange.attempts.waited,
         });
     }
+}
+
+/// Whether the response is the 503 that its route specifies in `respond`.
+fn is_maintenance(exchange: &Exchange) -> bool {
+    exchange.status == 503
+        && exchange.rejection.is_none()
+        && exchange.rule.as_ref().is_some_and(|rule| matches!(rule.route.action, Action::Respond(_)))
 }
 
 /// The counters of one data-plane thread. Only that thread writes them; any thread may read them.
@@ -522,10 +534,10 @@ impl Tally {
         all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum()
     }
 
-    /// The 5xx responses that rules of `require` specify, as for a maintenance page.
+    /// The 5xx responses that the configuration specifies, in a rule of `require` or as a route's 503.
     pub(crate) fn planned_5xx(&self) -> u64 {
-        let rule_not_met = Some(ProblemType::RuleNotMet.slug());
-        self.count(&|outcome| outcome.status / 100 == 5 && outcome.rejection == rule_not_met)
+        let planned = [Some(ProblemType::RuleNotMet.slug()), Some(MAINTENANCE)];
+        self.count(&|outcome| outcome.status / 100 == 5 && planned.contains(&outcome.rejection))
     }
 
     pub fn summary(&self) -> RequestTotals {

@@ -138,11 +138,11 @@ groups:
 
       - alert: QuorumgateErrors
         # A burn rate that exhausts a 30-day error budget for 99.9 % in two days, over the last hour and the last 5 minutes.
-        # The 503 of a rule in `require`, such as a maintenance page, is no failure.
+        # A maintenance page, from a rule in `require` or a route's `respond`, is no failure.
         expr: >
-          (sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate",http_response_status_code=~"5..",error_type!="rule-not-met"}[1h])) / sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate"}[1h])) > 0.0144)
+          (sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate",http_response_status_code=~"5..",error_type!~"rule-not-met|maintenance"}[1h])) / sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate"}[1h])) > 0.0144)
           and
-          (sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate",http_response_status_code=~"5..",error_type!="rule-not-met"}[5m])) / sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate"}[5m])) > 0.0144)
+          (sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate",http_response_status_code=~"5..",error_type!~"rule-not-met|maintenance"}[5m])) / sum by (cluster) (rate(http_server_request_duration_seconds_count{job="quorumgate"}[5m])) > 0.0144)
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of all requests are failing"
