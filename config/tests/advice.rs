@@ -135,7 +135,8 @@ fn node_settings_that_miss_their_purpose_are_warnings() {
         ["access_log: {file: @}", "off", "omit `access_log`", "./off"],
         ["traces: {url: 'http://c:4318@'}", "", "/v1/traces", "/v1/traces"],
         ["traces: {url: 'http://c:@/v1/traces'}", "4317", "gRPC", "4318"],
-        ["alerts: [{url: 'https://hooks.slack.com/services/a'@}]", "", "format: slack", ", format: slack"],
+        ["alerts: [{url: 'https://hooks.slack.com/services/a'@}]", ", format: json", "remove `format`", ""],
+        ["alerts: [{url: 'http://a/api/v2/alerts'@}]", ", format: json", "remove `format`", ""],
         ["alerts: [{url: 'http://a@', format: alertmanager}]", "", "append", "/api/v2/alerts"],
     ];
     assert_advice("warning", of_node, &cases);

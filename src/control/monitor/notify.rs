@@ -117,7 +117,7 @@ mod testing {
     pub fn settings(form: AlertFormat) -> AlertsFile {
         AlertsFile {
             url: WebUrl::parse("http://a.example/hook").expect("a URL"),
-            form,
+            form: Some(form),
             at_least: Severity::Warning,
             secret: None,
             ca: None,

@@ -210,9 +210,8 @@ pub(super) fn alert_warnings(file: &NodeFile) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
     for (index, receiver) in file.alerts.iter().enumerate() {
         let url = &receiver.url;
-        let help = match receiver.form {
-            AlertFormat::Json if url.host == "hooks.slack.com" => "set `format: slack`",
-            AlertFormat::Json if url.path.ends_with("/api/v2/alerts") => "set `format: alertmanager`",
+        let help = match receiver.format() {
+            AlertFormat::Json if AlertFormat::required_by(url) != AlertFormat::Json => "remove `format`",
             AlertFormat::Alertmanager if url.path == "/" => "append /api/v2/alerts to `url`",
             _ => continue,
         };

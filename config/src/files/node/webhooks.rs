@@ -16,11 +16,11 @@ section! {
         url: WebUrl = text(WebUrl::parse).required(),
         /// The payload format: quorumgate's JSON, a Slack message, or the Alertmanager API
         /// (`/api/v2/alerts`).
-        form as "format": AlertFormat = Words(&[
+        form as "format": Option<AlertFormat> = Words(&[
             ("json", AlertFormat::Json),
             ("slack", AlertFormat::Slack),
             ("alertmanager", AlertFormat::Alertmanager),
-        ]).or("json"),
+        ]).optional("`slack` or `alertmanager` for their URLs, otherwise `json`"),
         /// Minimum severity to send.
         at_least as "min_severity": Severity = Words(&[
             ("info", Severity::Info),
@@ -36,6 +36,13 @@ section! {
         /// Labels to add to every alert. Use the same on every node.
         labels: BTreeMap<String, String> =
             map(parse_label_name, any_text(), 16).or_empty("only `cluster`, with the cluster ID"),
+    }
+}
+
+impl AlertsFile {
+    /// The format that the file names, or else the one that the URL requires.
+    pub fn format(&self) -> AlertFormat {
+        self.form.unwrap_or_else(|| AlertFormat::required_by(&self.url))
     }
 }
 
@@ -73,6 +80,19 @@ pub enum AlertFormat {
     Slack,
     /// The Prometheus Alertmanager API.
     Alertmanager,
+}
+
+impl AlertFormat {
+    /// Slack's incoming webhooks and Alertmanager's API reject every other format.
+    pub(crate) fn required_by(url: &WebUrl) -> Self {
+        if url.host == "hooks.slack.com" && url.path.starts_with("/services/") {
+            Self::Slack
+        } else if url.path.ends_with("/api/v2/alerts") {
+            Self::Alertmanager
+        } else {
+            Self::Json
+        }
+    }
 }
 
 /// The severity of an alert.

@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_warning_about_an_alert_url_needs_no_position() {
-        let text = include_str!("../../../tests/examples/node.yaml").replace(", format: slack", "");
+        let text = include_str!("../../../tests/examples/node.yaml").replace("format: slack", "format: json");
         let file = node::parse(&text, Path::new("/etc")).expect("it is valid");
         assert!(file.warnings.iter().any(|warning| warning.path == "alerts" && warning.line == 0));
         check(text.as_bytes());

@@ -10,7 +10,7 @@ use crate::monitor::evaluator::AlertUpdate;
 
 /// Encodes one message. `dropped` counts earlier alerts that were never delivered.
 pub fn encode(settings: &AlertsFile, updates: &[AlertUpdate], dropped: usize) -> String {
-    let body = match settings.form {
+    let body = match settings.format() {
         AlertFormat::Json => serde_json::to_string(&JsonMessage {
             alerts: updates.iter().map(|it| json(settings, it)).collect(),
             dropped,

@@ -51,7 +51,7 @@ impl Queue {
 
     /// The node that sent an alert also sends its resolution, even if it is no longer the leader.
     fn queue_resolutions(&mut self, settings: &AlertsFile, evaluation: &Evaluation<'_>) {
-        let is_alertmanager = settings.form == AlertFormat::Alertmanager;
+        let is_alertmanager = settings.format() == AlertFormat::Alertmanager;
         // Alertmanager identifies an alert by its labels, so one whose labels change must be resolved under
         // the old ones.
         let is_same = |sent: &AlertUpdate, current: &AlertUpdate| {
@@ -85,7 +85,7 @@ impl Queue {
 
     /// Queues the alerts that are new or have escalated, or all of them when Alertmanager needs them again.
     fn queue_firing(&mut self, settings: &AlertsFile, evaluation: &Evaluation<'_>) {
-        let is_alertmanager = settings.form == AlertFormat::Alertmanager;
+        let is_alertmanager = settings.format() == AlertFormat::Alertmanager;
         let is_resend_due =
             is_alertmanager && evaluation.at.0.abs_diff(self.last_resend.0) >= RESEND_INTERVAL_MS;
         if is_resend_due {
