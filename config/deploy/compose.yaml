@@ -10,7 +10,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
   # Longer than a node takes to drain.
-  stop_grace_period: 60s
+  stop_grace_period: 150s
   depends_on: {certificates: {condition: service_completed_successfully}}
 
 services:

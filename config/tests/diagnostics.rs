@@ -585,7 +585,8 @@ fn listener_errors_are_reported() {
         node("http: {listen: \"[::]:80\"}\nhealth: {listen: \"[::]:81\"}\nlimits: {drain_delay: 0s}");
     let immediate = immediate.expect("valid").value;
     assert!(
-        immediate.limits.drain_delay.is_zero() && immediate.health.is_some_and(|it| it.listen.port() == 81)
+        immediate.limits.drain_delay.is_some_and(|it| it.is_zero())
+            && immediate.health.is_some_and(|it| it.listen.port() == 81)
     );
 
     // and the default connection window covers all stream windows

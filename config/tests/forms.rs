@@ -169,5 +169,5 @@ limits: {body_bytes_max: 2MB, drain_delay: 0}
     let file = node::parse(&source, Path::new("/etc")).expect("valid").value;
     assert_eq!(file.cluster.peers.keys().map(|name| name.as_str()).collect::<Vec<_>>(), ["a"]);
     assert_eq!(file.limits.body_bytes_max, 2_000_000);
-    assert!(file.limits.drain_delay.is_zero());
+    assert!(file.limits.drain_delay.is_some_and(|delay| delay.is_zero()));
 }

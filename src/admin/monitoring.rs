@@ -44,4 +44,5 @@ pub(super) fn undocumented(state: &AdminState) -> Router<Arc<AdminState>> {
 /// The routes of the health listener, which report readiness without the reasons.
 pub(super) fn public_health(state: &AdminState) -> Router<Arc<AdminState>> {
     health::router(state, Readiness::without_components)
+        .layer(axum::middleware::map_request_with_state(state.probe.clone(), health::record_check))
 }

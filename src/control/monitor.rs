@@ -14,6 +14,7 @@ pub mod drift;
 mod evaluator;
 mod fan_out;
 pub mod health;
+mod health_checkers;
 mod health_watch;
 mod isolation;
 mod machine;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::replica::LeaveState;
+use config::node::Limits;
 use control::monitor::health::DataPlane;
 use gateway_io::stream::connection_limit::ConnectionLimit;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,8 +34,10 @@ impl Node {
     /// - `served`: why the node stops.
     pub(super) async fn shut_down(mut self, served: Result<(), Fatal>) -> Result<(), Fatal> {
         let file = self.services.file.clone();
+        let for_health_checks = Limits::default_drain_delay(self.services.probe.check_interval());
+        let drain_delay = file.limits.drain_delay.unwrap_or(for_health_checks);
         match &served {
-            Ok(()) => info!(node = %file.name, "stopping"),
+            Ok(()) => info!(node = %file.name, drain_delay_ms = drain_delay.as_millis(), "stopping"),
             Err(why) => error!(node = %file.name, %why, "stopping"),
         }
 
@@ -43,8 +46,8 @@ impl Node {
         self.services.replica.set_stopping();
 
         if served.is_ok() {
-            let drain_start = Instant::now() + file.limits.drain_delay;
-            self.keep_accepting().await;
+            let drain_start = Instant::now() + drain_delay;
+            self.keep_accepting(drain_delay).await;
 
             // The time spent accepting beyond `drain_delay` counts against the drain timeout.
             let drain_timeout = file.limits.drain_timeout;
@@ -86,19 +89,19 @@ impl Node {
         failed.and(served).and(removed)
     }
 
-    /// Keeps accepting connections for `limits.drain_delay`, so that load balancers can notice that the node
+    /// Keeps accepting connections for `drain_delay`, so that load balancers can notice that the node
     /// is not ready.
     ///
     /// The clients of a cluster's only member have no other node, so it also accepts while long requests
     /// finish.
-    async fn keep_accepting(&mut self) {
+    async fn keep_accepting(&mut self, drain_delay: Duration) {
         if self.workers.is_empty() {
             return;
         }
         let services = &self.services;
         let file = &services.file;
         let accepting = async {
-            services.world.clock.sleep(file.limits.drain_delay).await;
+            services.world.clock.sleep(drain_delay).await;
             let is_only_member = services.replica.view().members.len() == 1;
             if is_only_member {
                 let limit = file.limits.drain_timeout.saturating_sub(CLOSED_DRAIN_MIN);

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
+use config::node::Limits;
 use jiff::Timestamp;
 use loader::input::Input;
 use world::bounds::ShrunkSizes;
@@ -372,6 +374,9 @@ fn setup(arguments: &Arguments, revision: &Revision, clients: Vec<ClientPlan>) -
     if !arguments.health_checks.is_empty() {
         balancer.checks.clone_from(&arguments.health_checks);
     }
+
+    let check_interval = Duration::from_millis(arguments.check_interval_ms);
+    let default_drain_delay = Limits::default_drain_delay(check_interval);
     Setup {
         nodes: arguments.nodes,
         delay_ms: (1, 1),
@@ -379,7 +384,7 @@ fn setup(arguments: &Arguments, revision: &Revision, clients: Vec<ClientPlan>) -
         snapshot_after: 20_000,
         bounds: ShrunkSizes::new(),
         start: START,
-        drain_delay_ms: arguments.drain_delay_ms,
+        drain_delay_ms: arguments.drain_delay_ms.unwrap_or(default_drain_delay.as_millis() as u64),
         load_balancer: Some(balancer),
         gateway: vec![revision.clone()],
         clients,

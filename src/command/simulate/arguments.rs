@@ -74,9 +74,9 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u64).range(0..=10)
     )]
     pub connect_retries: u64,
-    /// The `limits.drain_delay` of your node files.
-    #[arg(long = "drain-delay", value_name = "DURATION", default_value = "5s", value_parser = drain_delay)]
-    pub drain_delay_ms: u64,
+    /// The `limits.drain_delay` of your node files. Default: as on a node, by the interval of the health checks.
+    #[arg(long = "drain-delay", value_name = "DURATION", value_parser = drain_delay)]
+    pub drain_delay_ms: Option<u64>,
     /// Run each outage with this many seeds, and show the worst.
     #[arg(
         long,

@@ -1,6 +1,7 @@
 //! Health checks: the readiness of this node by component, as `/readyz` reports it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use telemetry::Telemetry;
 use telemetry::worker_load::WorkerLoad;
 use world::World;
 
+use super::health_checkers::HealthCheckers;
 use crate::provider::Providers;
 
 /// Poll interval while the client listeners are about to open.
@@ -49,6 +51,7 @@ pub struct Probe {
     is_isolated: Arc<AtomicBool>,
     /// `None` while the node can read all secrets.
     secrets: Arc<Mutex<Option<ComponentHealth>>>,
+    checkers: Arc<Mutex<HealthCheckers>>,
 }
 
 /// State of the client listeners. It only ever advances.
@@ -87,6 +90,7 @@ impl Probe {
             data_plane: Arc::default(),
             is_isolated: Arc::default(),
             secrets: Arc::default(),
+            checkers: Arc::default(),
         }
     }
 
@@ -99,6 +103,16 @@ impl Probe {
     pub fn data_plane(&self, reached: DataPlane) {
         let mut state = self.data_plane.lock();
         *state = reached.max(*state);
+    }
+
+    /// Records a request for the readiness, which may be a load balancer's health check.
+    pub fn record_check(&self, address: IpAddr, path: &'static str) {
+        self.checkers.lock().record(address, path, tokio::time::Instant::now());
+    }
+
+    /// How often the slowest load balancer checks this node. Zero if none does.
+    pub fn check_interval(&self) -> Duration {
+        self.checkers.lock().longest_interval(tokio::time::Instant::now())
     }
 
     /// Records whether this node fails closed while a majority of the voters is ready without it. The start

@@ -275,7 +275,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         linger_timeout: Duration::from_secs(20),
         linger_bytes_max: 1 << 20,
         idle_timeout: Duration::from_mins(1),
-        drain_delay: Duration::ZERO,
+        drain_delay: Some(Duration::ZERO),
         drain_timeout: Duration::from_secs(5),
         waiters_max: 10,
         keys_max: 10,

@@ -265,6 +265,29 @@ fn a_draining_node_serves_until_a_second_signal() {
 }
 
 #[test]
+fn the_default_drain_delay_outlasts_three_checks_of_a_load_balancer() {
+    // given a node without `drain_delay`, which a load balancer checks every 1.5 s
+    let health = support::loopback(support::port());
+    let settings = format!("limits: {{drain_timeout: 1s}}\nhealth: {{listen: \"{health}\"}}\n");
+    let mut cluster = Cluster::start_with(1, &gateway(), &settings);
+    for pause_ms in [0, 1_500, 1_500] {
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        request(health, "GET", "/readyz", &[], "").expect("it listens");
+    }
+
+    // when it is told to stop
+    cluster.signal(0, Signal::TERM);
+
+    // then it waits for three intervals and a second, instead of 5 s
+    let delay_ms: u64 = wait_until("it logs its drain delay", || {
+        cluster.log(0).split_once("drain_delay_ms=")?.1.split_once('\n')?.0.trim().parse().ok()
+    });
+    assert!(delay_ms > 5_000, "{}", cluster.log(0));
+    cluster.signal(0, Signal::TERM);
+    assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(0), "{}", cluster.log(0));
+}
+
+#[test]
 fn an_unreadable_tls_file_of_an_upstream_fails_apply_the_startup_probe_and_join() {
     // given a configuration that is accepted only once its file exists
     let gateway = "upstreams: {shop: {endpoints: ['https://127.0.0.1:1'], tls: {ca: shop.pem}}}\n\

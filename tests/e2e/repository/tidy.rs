@@ -31,7 +31,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
         "jsonschema",
         &["src/openapi/contract", "src/admin/routes/reference.rs", "simulation/src/plan/schema.rs"],
     ),
-    ("kube", &["src/controller"]),
+    ("kube::", &["src/controller"]),
     ("k8s_openapi", &["src/controller"]),
     ("cel::", &["src/expression/"]),
     ("axum", &["src/admin/"]),

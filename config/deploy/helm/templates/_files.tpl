@@ -39,6 +39,8 @@ cluster:
 {{- $cpu := ($resources.requests).cpu | default ($resources.limits).cpu | default 0 | toString }}
 {{- $cores := divf (trimSuffix "m" $cpu) (ternary 1000 1 (hasSuffix "m" $cpu)) | ceil }}
 http: {listen: "{{ $clients }}:8080", workers: {{ max 2 $cores }}}
+# Fixed, so that the drain fits `terminationGracePeriodSeconds`. Kubernetes removes a stopping pod from its Services.
+limits: {drain_delay: 5s}
 health:
   listen: "{{ $any }}:9102"
   metrics: true

@@ -38,7 +38,8 @@ section! {
         tls_handshake_timeout: Duration = timeout().or("10s"),
         /// How long a node that is shutting down keeps accepting connections while `/readyz` returns 503, so
         /// that load balancers can remove it.
-        drain_delay: Duration = DurationIn(Duration::ZERO..=Duration::from_hours(1)).or("5s"),
+        drain_delay: Option<Duration> = DurationIn(Duration::ZERO..=Duration::from_hours(1))
+            .optional("three intervals of the checks on `health.listen` and 1 s, from 5 s to 85 s"),
         /// How long in-flight requests may take to finish after `drain_delay`.
         drain_timeout: Duration = timeout().or("30s"),
         /// Maximum requests waiting for quota tokens.
@@ -60,6 +61,16 @@ section! {
         records_max: u32 = Number(0..=10_000_000).or("30000"),
         /// Limits of each HTTP/2 client connection.
         http2: Http2Limits = section().or_empty("see below"),
+    }
+}
+
+impl Limits {
+    /// The default of `drain_delay`: long enough for three health checks to fail, after which common load
+    /// balancers have removed a node. `check_interval` is zero if there are no checks.
+    ///
+    /// With the default `drain_timeout`, the maximum fits the 2 minutes that a leader waits for a leaving node.
+    pub fn default_drain_delay(check_interval: Duration) -> Duration {
+        (check_interval * 3 + Duration::from_secs(1)).clamp(Duration::from_secs(5), Duration::from_secs(85))
     }
 }
 
