@@ -24,7 +24,7 @@
 //! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
-//! | `usage`, `notices` | queries for the admin API and for webhooks |
+//! | `usage`, `notices`, `plan_names` | queries for the admin API and for webhooks; how they show renamed plans |
 //! | `sweep` | expiry |
 
 pub(crate) mod absences;
@@ -60,6 +60,7 @@ pub(crate) mod notices;
 mod overage;
 mod overdraft;
 pub(crate) mod overrides;
+mod plan_names;
 pub(crate) mod pledges;
 pub(crate) mod quotas;
 pub(crate) mod receipts;
@@ -108,6 +109,7 @@ pub use self::local_usage::LocalReport;
 pub(crate) use self::losses::SettledLosses;
 pub use self::models::ModelUsage;
 pub use self::notices::{Delivered, Notice, UsageEvent};
+use self::plan_names::PlanNames;
 use self::pledges::Pledges;
 use self::quotas::{AccountQuota, Quotas};
 pub use self::receipts::AdjustmentId;
@@ -163,6 +165,7 @@ pub struct Accounts {
     /// A clone of the state's index, while there are quotas. Empty before protocol 11.
     tenants: TenantIndex,
     replay: Replay,
+    plan_names: PlanNames,
     /// Whether the rule of [`Feature::ClosedPeriodTerms`] applies. It is derived, and not stored.
     keeps_closed_terms: bool,
 }
@@ -407,6 +410,7 @@ impl Record for Accounts {
         self.pledges.digest(into);
         into.unless_default(&self.history_sweep);
         self.replay.digest(into);
+        into.unless_default(&*self.plan_names.0);
     }
 
     fn parts(&self) -> Parts<'_> {

@@ -175,7 +175,7 @@ fn plan_limits(document: &GatewayConfiguration) -> Vec<(TenantLimitKey, Limit)> 
     for plan in &document.plans {
         for (quota, limit) in &plan.limits {
             if let Some((id, limit)) = ids.get(quota).zip(limit.rate()) {
-                limits.push(((*id, plan_hash(&plan.name)), limit));
+                limits.push(((*id, plan_hash(plan.original_name())), limit));
             }
         }
     }

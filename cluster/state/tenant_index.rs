@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::TenantId;
+use config::ids::{PlanName, TenantId};
 
 use crate::State;
 use crate::key::tenant_hash;
@@ -74,8 +74,12 @@ fn settings(
     if let Some(record) = tenants.get(id) {
         return Some(Arc::clone(record));
     }
-    let entry = document?.tenant(id)?;
-    Some(Arc::new(entry.clone().into()))
+    let document = document?;
+    Some(Arc::new(TenantRecord::of_entry(document.tenant(id)?.clone(), document)))
+}
+
+fn renamed_plans(document: &GatewayConfiguration) -> impl Iterator<Item = (&PlanName, &PlanName)> {
+    document.plans.iter().filter_map(|plan| Some((&plan.name, plan.renamed_from.as_ref()?)))
 }
 
 impl State {
@@ -94,8 +98,11 @@ impl State {
     /// Must follow every change of the configuration. `previous` was active before it.
     pub(crate) fn index_entries(&mut self, previous: Option<&GatewayConfiguration>) {
         let Some(active) = self.configuration().cloned() else { return };
+
+        // After a rename, an unchanged entry can name another plan.
+        let has_renames = previous.is_some_and(|previous| renamed_plans(previous).ne(renamed_plans(&active)));
         let previous = previous.map_or(&[][..], |previous| &previous.tenants);
-        if previous != active.tenants {
+        if previous != active.tenants || has_renames {
             self.index_tenants(previous.iter().chain(&active.tenants).map(|entry| &entry.id));
         }
     }

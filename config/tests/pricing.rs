@@ -37,6 +37,15 @@ fn the_configuration_survives_canonical_json_and_export() {
 }
 
 #[test]
+fn only_the_rename_of_a_plan_needs_protocol_12() {
+    let renamed =
+        gateway::parse(&VALID.replace("  gold: {", "  gold: {renamed_from: pro, ")).expect("valid").value;
+
+    assert_eq!(valid().keys_newer_than(11), [""; 0]);
+    assert_eq!((renamed.keys_newer_than(11), renamed.keys_newer_than(12)), (vec!["renamed_from"], vec![]));
+}
+
+#[test]
 fn invalid_combinations_are_errors() {
     for (from, to, expected) in [
         ("limit: 10/s", "limit: {included: 1, up_to: 2}", "together with a `period`"),
@@ -58,6 +67,8 @@ fn invalid_combinations_are_errors() {
         ("period: day", "period: day, overflow: credit", "both charge `credit`"),
         ("from: prepaid", "from: credit", "the quota's own name"),
         ("concurrent: 20", "limit: 1/s, renamed_from: rate", "would share the usage of `rate`"),
+        ("  gold: {", "  gold: {renamed_from: gold, ", "the plan's own name"),
+        ("  gold: {", "  legacy: {renamed_from: gold}\n  gold: {", "would share the tenants of `gold`"),
     ] {
         let text = VALID.replacen(from, to, 1);
         let shown = render("f", &text, &gateway::parse(&text).expect_err(to));

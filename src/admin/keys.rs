@@ -324,14 +324,8 @@ fn key_info(admin: &AdminState, view: &View, key: &ApiKey, now: UnixMs) -> KeyIn
     }
 }
 
-/// A tenant record takes precedence over the gateway configuration.
 fn plan_of<'v>(view: &'v View, tenant: &TenantId) -> Option<&'v PlanName> {
-    if let Some(record) = view.tenants.get(tenant) {
-        return record.plan.as_ref();
-    }
-    let tenants = &view.configuration.as_ref()?.tenants;
-    let index = tenants.binary_search_by(|configured| configured.id.cmp(tenant)).ok()?;
-    tenants[index].plan.as_ref()
+    Some(&view.tenants.effective(view.configuration.as_ref()?, tenant).plan()?.name)
 }
 
 fn parse_name(text: &str) -> Result<KeyName, InvalidKey> {

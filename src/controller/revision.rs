@@ -25,6 +25,7 @@ pub fn is_equivalent(a: &GatewayConfiguration, b: &GatewayConfiguration) -> bool
     let id = |document: &GatewayConfiguration| {
         let mut document = document.clone();
         document.quotas.iter_mut().for_each(|quota| quota.renamed_from = None);
+        document.plans.iter_mut().for_each(|plan| plan.renamed_from = None);
         content_id(&document)
     };
     a == b || (a.routes == b.routes && id(a) == id(b))

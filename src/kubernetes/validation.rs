@@ -201,7 +201,12 @@ impl RouteValidator {
             quotas: base.quotas.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
             issuers: issuers.into_iter().cloned().collect(),
             upstreams: base.upstreams.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
-            plans: vec![Plan { name: PlanName::parse("any").expect("a valid name"), limits, models: None }],
+            plans: vec![Plan {
+                name: PlanName::parse("any").expect("a valid name"),
+                limits,
+                models: None,
+                renamed_from: None,
+            }],
             quorum_loss: base.quorum_loss.clone(),
             ..Default::default()
         }

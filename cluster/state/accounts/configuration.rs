@@ -67,6 +67,7 @@ impl State {
         let tenants = self.tenant_index.clone();
         let accounts = self.accounts_mut();
         let moment = accounts.next_moment();
+        accounts.plan_names.follow(plans);
         accounts.set_plans(before, plans, moment);
         accounts.set_tenants(before, tenants, moment);
 

@@ -64,7 +64,7 @@ pub struct PlanTerms {
     pub amounts: Option<Amounts>,
 }
 
-/// All plans of the configuration, for one quota. Cheap to clone.
+/// All plans of the configuration by their original names, for one quota. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlanTable {
     pub by_name: Arc<BTreeMap<PlanName, PlanTerms>>,
@@ -84,7 +84,7 @@ impl PlanTable {
         let mut by_name = BTreeMap::new();
         for plan in plans {
             let amounts = plan.limits.get(&quota.name).and_then(|limit| Amounts::of(quota, *limit));
-            by_name.insert(plan.name.clone(), PlanTerms { amounts });
+            by_name.insert(plan.original_name().clone(), PlanTerms { amounts });
         }
         Self::new(Arc::new(by_name))
     }

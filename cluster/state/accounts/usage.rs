@@ -26,6 +26,7 @@ pub struct UsageRow {
     pub quota: Arc<Quota>,
     /// Empty if the account does not exist.
     pub label: Label,
+    /// The plan's last name, as in `earlier_terms`.
     pub plan: Option<PlanName>,
     /// `None` if unlimited. For a soft limit, it is `up_to`.
     pub limit: Option<u64>,
@@ -247,7 +248,7 @@ impl Accounts {
             label: account.label.clone(),
             limit: terms.limit(),
             included: terms.included,
-            earlier_terms: account.details().earlier_terms.clone(),
+            earlier_terms: self.plan_names.with_last_names(&details.earlier_terms),
             granted: details.granted,
             used: account.billed() - account.overage(),
             overage: account.overage(),
@@ -258,7 +259,7 @@ impl Accounts {
             waived_reservations: waived_of(balance.lost - lost_draws),
             reserved: balance.leased,
             remaining,
-            plan: terms.plan,
+            plan: self.plan_names.last_name(terms.plan.as_ref()),
             models: details.models.clone(),
             is_final: self.is_final(id),
             has_gap: self.gaps.iter().any(|gap| gap.overlaps(bounds)),

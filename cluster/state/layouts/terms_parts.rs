@@ -28,6 +28,8 @@ pub enum TermsPartV1 {
     Horizon(Horizon),
     FollowedInThisPass(Vec<(AccountId, u64)>),
     FollowedInPreviousPass(Vec<(AccountId, u64)>),
+    /// The original and the last name of renamed plans.
+    PlanNames(Vec<(PlanName, PlanName)>),
 }
 
 #[derive(Serialize, Deserialize)]

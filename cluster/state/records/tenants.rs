@@ -15,6 +15,7 @@ mod update;
 use std::sync::Arc;
 
 use config::amount::Amount;
+use config::gateway::GatewayConfiguration;
 use config::ids::{PlanName, QuotaName, TenantId};
 use config::period::BillingAnchor;
 use config::protocol::{Feature, ProtocolVersion};
@@ -44,6 +45,7 @@ const PAGES: usize = 1 << 15;
 pub struct TenantRecord {
     /// The tenant, as its tokens name it.
     pub id: TenantId,
+    /// The plan's [original name](config::quota::Plan::original_name), so that a rename changes no record.
     pub plan: Option<PlanName>,
     /// Its rate limits, sorted by quota. They override the plan's limits.
     pub limits: Vec<(QuotaName, Limit)>,
@@ -56,6 +58,19 @@ impl TenantRecord {
     /// A record without amounts and without a billing anchor.
     pub fn new(id: TenantId, plan: Option<PlanName>, limits: Vec<(QuotaName, Limit)>) -> Self {
         Self { id, plan, limits, amounts: Vec::new(), billing_anchor: None }
+    }
+
+    /// The record for an entry that calls its plan as `document` does.
+    pub fn of_entry(mut entry: Tenant, document: &GatewayConfiguration) -> Self {
+        entry.plan = entry.plan.map(|name| document.original_plan_name(&name).clone());
+        entry.into()
+    }
+
+    /// A copy to show to an operator, which calls the plan as `document` does.
+    #[must_use]
+    pub fn with_current_plan_name(&self, document: &GatewayConfiguration) -> Self {
+        let plan = self.plan.as_ref().map(|original| document.current_plan_name(original).clone());
+        Self { plan, ..self.clone() }
     }
 
     /// Its own limit for a quota.
@@ -102,6 +117,7 @@ impl TenantRecord {
     }
 }
 
+/// It keeps the name of the plan; see [`TenantRecord::of_entry`].
 impl From<Tenant> for TenantRecord {
     fn from(Tenant { id, plan, limits, billing_anchor }: Tenant) -> Self {
         let mut record = Self { billing_anchor, ..Self::new(id, plan, Vec::new()) };
@@ -435,7 +451,6 @@ impl Record for Tenants {
 mod tests {
     use std::assert_matches;
 
-    use config::gateway::GatewayConfiguration;
     use config::ids::ModelName;
 
     use super::*;

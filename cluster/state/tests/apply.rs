@@ -211,7 +211,12 @@ fn a_tenant_has_the_limits_of_its_plan_as_they_change() {
         let mut document = document(limit(1, 10), &[]);
         let name = PlanName::parse("gold").expect("a plan");
         let quota = document.quotas[0].name.clone();
-        document.plans = vec![Plan { name, limits: [(quota, limit(1, burst).into())].into(), models: None }];
+        document.plans = vec![Plan {
+            name,
+            limits: [(quota, limit(1, burst).into())].into(),
+            models: None,
+            renamed_from: None,
+        }];
         document
     };
 

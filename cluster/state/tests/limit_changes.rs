@@ -102,7 +102,12 @@ fn a_new_customer_has_the_whole_plan_and_follows_its_changes() {
     let with_plan = |tokens| {
         let mut document = document(monthly(5), &[]);
         let limits = [(document.quotas[0].name.clone(), monthly(tokens).into())].into();
-        document.plans = vec![Plan { name: PlanName::parse("paid").expect("a plan"), limits, models: None }];
+        document.plans = vec![Plan {
+            name: PlanName::parse("paid").expect("a plan"),
+            limits,
+            models: None,
+            renamed_from: None,
+        }];
         document
     };
     let mut rig = Rig::new(monthly(5));

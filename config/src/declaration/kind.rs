@@ -118,7 +118,6 @@ impl<K: Kind> Setting<K> {
 
     /// Declares the protocol that introduced the key. A cluster that uses an older one accepts only the key's
     /// default.
-    #[cfg_attr(not(test), expect(dead_code, reason = "every key is known to all supported protocols"))]
     pub fn since(self, protocol: u16) -> Self {
         Self { since_protocol: Some(protocol), ..self }
     }

@@ -24,6 +24,7 @@ mod routes;
 mod tcp_routes;
 mod templates;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::configuration::PartialConfiguration;
@@ -128,6 +129,26 @@ fn check_provider(issuer: &Partial<Issuer>, path: &ValuePath<'_>, findings: &mut
     }
 }
 
+/// Two plans with the same original name would have the same tenants.
+fn check_plan_renames(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    let plans = ValuePath::section("plans");
+    let mut originals = BTreeMap::new();
+    for plan in &configuration.plans {
+        let Some(name) = &plan.name else { continue };
+        let old = plan.renamed_from.as_ref().and_then(Option::as_ref);
+        let original = old.unwrap_or(name);
+        if old == Some(name) {
+            let path = plans.key(name.as_str());
+            findings.error(&path.key("renamed_from"), "the plan's own name", "its previous name");
+        } else if let Some(other) = originals.insert(original, name).filter(|other| *other != name) {
+            let path = plans.key(if old.is_some() { name } else { other }.as_str());
+            let found = format!("`{other}` and `{name}`, which would share the tenants of `{original}`");
+            findings.error(&path.key("renamed_from"), found, "only one of them").help =
+                Some("a renamed plan replaces the old one; give an additional plan a new name".into());
+        }
+    }
+}
+
 fn check_plans_and_tenants(
     configuration: &PartialConfiguration,
     names: &Names<'_>,
@@ -144,6 +165,7 @@ fn check_plans_and_tenants(
             meters::check_model_names(names, models, &plan_path.key("models"), findings);
         }
     }
+    check_plan_renames(configuration, findings);
 
     let tenants = ValuePath::section("tenants");
     for tenant in &configuration.tenants {

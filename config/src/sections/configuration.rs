@@ -267,6 +267,21 @@ impl GatewayConfiguration {
         self.plans.iter().find(|plan| plan.name == *name)
     }
 
+    /// The plan with this [`Plan::original_name`].
+    pub fn plan_by_original_name(&self, original: &PlanName) -> Option<&Plan> {
+        self.plans.iter().find(|plan| plan.original_name() == original)
+    }
+
+    /// The original name of the plan that is called `name`. An unknown name stays as it is.
+    pub fn original_plan_name<'a>(&'a self, name: &'a PlanName) -> &'a PlanName {
+        self.plan(name).map_or(name, Plan::original_name)
+    }
+
+    /// The inverse of [`Self::original_plan_name`].
+    pub fn current_plan_name<'a>(&'a self, original: &'a PlanName) -> &'a PlanName {
+        self.plan_by_original_name(original).map_or(original, |plan| &plan.name)
+    }
+
     /// The tenant's entry. A tenant record in the cluster takes precedence over it.
     pub fn tenant(&self, id: &TenantId) -> Option<&Tenant> {
         self.tenants.binary_search_by(|tenant| tenant.id.cmp(id)).ok().map(|index| &self.tenants[index])

@@ -395,6 +395,16 @@ section! {
             map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
         /// The models that its tenants may call on metered routes.
         models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all"),
+        /// The plan's previous name. The plan keeps its tenants, their scheduled changes and their usage.
+        renamed_from: Option<PlanName> =
+            name(PlanName::parse).optional("a new name starts a new plan").since(12),
+    }
+}
+
+impl Plan {
+    /// The name by which tenant records, limits and accounts refer to the plan.
+    pub fn original_name(&self) -> &PlanName {
+        self.renamed_from.as_ref().unwrap_or(&self.name)
     }
 }
 

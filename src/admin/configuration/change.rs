@@ -130,15 +130,13 @@ impl Change {
         }
     }
 
-    /// Resolves the quotas against the cluster's, and authorizes the result.
+    /// Resolves the quotas and plans against the cluster's, and authorizes the result.
     fn draft(&self, view: &View, accounts: &Accounts) -> Result<Draft, AdminRejection> {
         let mut document = self.source.document().clone();
         let mut warnings = match self.options.revision {
             // A stored revision is already resolved.
             Some(_) => Vec::new(),
-            None => {
-                renames::resolve_in(view, accounts, &mut document.quotas).map_err(AdminRejection::conflict)?
-            }
+            None => renames::resolve_in(view, accounts, &mut document).map_err(AdminRejection::conflict)?,
         };
         let mut keeps_text = true;
         if self.is_rollback(view) && !self.options.allow_data_loss {
@@ -178,8 +176,11 @@ impl Change {
     fn needs_base(&self, view: &View) -> bool {
         let active = view.configuration.iter().flat_map(|active| &active.quotas);
         let mut quotas = self.source.document().quotas.iter().chain(active);
+        let active = view.configuration.iter().flat_map(|active| &active.plans);
+        let mut plans = self.source.document().plans.iter().chain(active);
         self.is_canary()
             || quotas.any(|quota| quota.period.is_some() || quota.renamed_from.is_some())
+            || plans.any(|plan| plan.renamed_from.is_some())
             || self.principal.role < Role::Owner
             || !self.source.document().contracts.is_empty()
             || self.source.document().issuers.iter().any(Issuer::has_published_keys)

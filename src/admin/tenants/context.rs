@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api::tenants::ScheduledTenantChange;
+use api::tenants::{ScheduledTenantChange, TenantSettings};
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
-use config::quota::{KeyPart, LimitValue, Quota};
+use config::quota::{KeyPart, LimitValue, Plan, Quota};
 use state::accounts::{Accounts, Minute};
 use state::ids::Key;
 use state::key::{limit_id, tenant_hash};
@@ -49,8 +49,17 @@ impl TenantContext {
 
     /// The limit that the tenant would have without its own.
     pub fn plan_limit(&self, settings: &TenantRecord, quota: &Quota) -> LimitValue {
-        let plan = settings.plan.as_ref().and_then(|plan| self.document.plan(plan));
-        plan.and_then(|plan| plan.limits.get(&quota.name).copied()).unwrap_or(quota.limit)
+        self.plan(settings).and_then(|plan| plan.limits.get(&quota.name).copied()).unwrap_or(quota.limit)
+    }
+
+    pub fn plan(&self, settings: &TenantRecord) -> Option<&Plan> {
+        self.document.plan_by_original_name(settings.plan.as_ref()?)
+    }
+
+    /// The tenant's record as the admin API shows it.
+    pub fn shown_record(&self, id: &TenantId) -> Option<TenantSettings> {
+        let record = self.view.tenants.renamed(id)?;
+        Some((&record.with_current_plan_name(&self.document)).into())
     }
 
     /// Whether a limit in a record has no effect, because its quota was removed or changed.
@@ -79,7 +88,7 @@ impl TenantContext {
         ScheduledTenantChange {
             at: timestamp(change.at),
             period_of: quota.map(|quota| quota.name.to_string()),
-            change: (&change.update).into(),
+            change: (&change.update.with_current_plan_name(&self.document)).into(),
         }
     }
 }

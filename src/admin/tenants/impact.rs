@@ -147,6 +147,7 @@ impl<'a> Analysis<'a> {
         }
 
         if let Some(plan) = lost(self.write, before.plan.as_ref(), after.plan.as_ref()) {
+            let plan = self.context.document.current_plan_name(plan);
             self.add(Kind::PlanRemoved, &after.id, format!("was {plan}"));
         }
         if let Some(anchor) = lost(self.write, before.billing_anchor, after.billing_anchor) {

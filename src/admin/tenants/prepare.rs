@@ -38,10 +38,10 @@ pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImp
                 tenant.limits.entry(quota.clone()).or_insert(limit);
             }
         }
-        if let Some(setting) = omitted_setting(&current, &tenant, &nulls) {
+        if let Some(setting) = omitted_setting(context, &current, &tenant, &nulls) {
             omitted.push((current.id, setting));
         }
-        records.push(TenantRecord::from(tenant));
+        records.push(TenantRecord::of_entry(tenant, &context.document));
     }
 
     let tenants = omitted.len();
@@ -54,12 +54,17 @@ pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImp
 }
 
 /// A setting of `current` for which `entry` has neither a value nor `null`.
-fn omitted_setting(current: &TenantRecord, entry: &Tenant, nulls: &Columns) -> Option<String> {
+fn omitted_setting(
+    context: &TenantContext,
+    current: &TenantRecord,
+    entry: &Tenant,
+    nulls: &Columns,
+) -> Option<String> {
     if let Some(plan) = &current.plan
         && entry.plan.is_none()
         && !nulls.has_plan
     {
-        return Some(format!("the plan {plan}"));
+        return Some(format!("the plan {}", context.document.current_plan_name(plan)));
     }
     if let Some(anchor) = current.billing_anchor
         && entry.billing_anchor.is_none()
@@ -159,7 +164,7 @@ pub(super) fn parse_patches(
         // `tenant` has the values to set. Only the patch shows the settings that a `null` removes.
         let removed_limits = removed_limits(context, &id, patch)?;
         let update = TenantUpdate {
-            set: tenant.into(),
+            set: TenantRecord::of_entry(tenant, &context.document),
             removes_plan: patch.plan == Some(None),
             removes_billing_anchor: patch.billing_anchor == Some(None),
             removed_limits,
@@ -207,7 +212,8 @@ fn check_rollback(context: &TenantContext, records: &[TenantRecord]) -> Result<(
     let previous = revisions::find(view, Some(trial.back_to.0)).and_then(revisions::parse);
     let previous = previous.map_err(|_| error())?.document;
 
-    if records.iter().filter_map(|record| record.plan.as_ref()).any(|plan| previous.plan(plan).is_none()) {
+    let mut plans = records.iter().filter_map(|record| record.plan.as_ref());
+    if plans.any(|plan| previous.plan_by_original_name(plan).is_none()) {
         return Err(error());
     }
 

@@ -8,8 +8,8 @@ use api::tenants::{TenantDetails, TenantList, TenantQuery, TenantStatus, TenantS
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::Uri;
-use config::ids::TenantId;
-use state::tenants::{TenantCapacity, TenantRecord};
+use config::ids::{PlanName, TenantId};
+use state::tenants::{TenantCapacity, TenantRecord, TenantReferences};
 
 use super::context::TenantContext;
 use crate::AdminState;
@@ -38,7 +38,7 @@ pub async fn get(
     Ok(Json(TenantDetails {
         tenant,
         version: context.view.tenants.version(&context.document, &id),
-        record: context.view.tenants.renamed(&id).map(|record| record.as_ref().into()),
+        record: context.shown_record(&id),
         configured: context.document.tenant(&id).map(|entry| (&TenantRecord::from(entry.clone())).into()),
         effective: effective.collect(),
         status: status(&context, &id),
@@ -56,8 +56,8 @@ pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
     let mut records = BTreeMap::new();
     let mut statuses = BTreeMap::new();
     for id in ids.into_iter().take(page_size) {
-        if let Some(record) = tenants.renamed(id) {
-            records.insert(id.to_string(), record.as_ref().into());
+        if let Some(record) = context.shown_record(id) {
+            records.insert(id.to_string(), record);
         }
         if query.statuses {
             let status = status(context, id);
@@ -79,8 +79,11 @@ fn matching_ids<'c>(
 ) -> BTreeSet<&'c TenantId> {
     let tenants = &context.view.tenants;
     let start = || query.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
+    let on_plan_in = |references: &'c TenantReferences, plan: &PlanName| {
+        references.by_plan.ids_from(context.document.original_plan_name(plan), start()).take(len_max)
+    };
     let mut ids: BTreeSet<&TenantId> = match &query.plan {
-        Some(plan) => tenants.record_references().by_plan.ids_from(plan, start()).take(len_max).collect(),
+        Some(plan) => on_plan_in(tenants.record_references(), plan).collect(),
         None => tenants.ids_from(start()).take(len_max).collect(),
     };
     if !query.statuses {
@@ -103,7 +106,7 @@ fn matching_ids<'c>(
     let has_status = |id: &TenantId| tenants.suspension(id).is_some() || tenants.scheduled(id).is_some();
     ids.extend(on_plan.filter(|id| has_status(id) && tenants.get(id).is_none()).take(len_max));
 
-    ids.extend(tenants.scheduled_references().by_plan.ids_from(plan, start()).take(len_max));
+    ids.extend(on_plan_in(tenants.scheduled_references(), plan));
     ids
 }
 

@@ -3,7 +3,6 @@
 use config::gateway::GatewayConfiguration;
 use config::ids::PlanName;
 use config::quota::Tenant;
-use state::tenants::TenantReferences;
 use state::view::View;
 
 /// The most tenants that [`overridden_by_records`] returns.
@@ -13,16 +12,22 @@ const OVERRIDDEN_MAX: usize = 20;
 #[derive(Debug, thiserror::Error)]
 pub enum PlanInUse {
     #[error(
-        "Plan \"{plan}\" cannot be removed, because it is used by {tenants} tenant record(s). Move them to \
-         another plan first; `quorumgate tenant list --plan {plan}` shows them."
+        "Plan \"{plan}\" cannot be removed, because it is used by {tenants} tenant record(s). If it only has \
+         a new name, add `renamed_from: {plan}`. Otherwise, move the tenants to another plan first; `quorumgate \
+         tenant list --plan {plan}` shows them."
     )]
     Records { plan: PlanName, tenants: usize },
     #[error(
-        "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. \
-         `quorumgate tenant list --plan {plan}` shows them, and `quorumgate tenant unschedule` cancels a \
-         change."
+        "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. If it only \
+         has a new name, add `renamed_from: {plan}`. `quorumgate tenant list --plan {plan}` shows the tenants, and \
+         `quorumgate tenant unschedule` cancels a change."
     )]
     Scheduled { plan: PlanName, tenants: usize },
+    #[error(
+        "Plan \"{plan}\" has {tenants} tenant(s) of its own, so another plan cannot take its name. Remove \
+         `renamed_from`, or move them to another plan first; `quorumgate tenant list --plan {plan}` shows them."
+    )]
+    Replaced { plan: PlanName, tenants: usize },
 }
 
 /// Tenants whose entry `document` changes without effect, because they have a record. A warning counts those
@@ -54,19 +59,22 @@ pub fn overridden_by_records(
 
 /// Checks that `document` has every plan that a tenant record or a scheduled change refers to.
 pub fn check_plans(view: &View, document: &GatewayConfiguration) -> Result<(), PlanInUse> {
-    if let Some((plan, tenants)) = missing_plan(view.tenants.record_references(), document) {
-        return Err(PlanInUse::Records { plan, tenants });
-    }
-    if let Some((plan, tenants)) = missing_plan(view.tenants.scheduled_references(), document) {
-        return Err(PlanInUse::Scheduled { plan, tenants });
-    }
-    Ok(())
-}
+    let active = view.configuration.clone().unwrap_or_default();
+    let of_records = view.tenants.record_references().by_plan.counts().map(|plan| (plan, false));
+    let scheduled = view.tenants.scheduled_references().by_plan.counts().map(|plan| (plan, true));
 
-/// The first plan that `document` lacks, and the number of tenants with that plan.
-fn missing_plan(references: &TenantReferences, document: &GatewayConfiguration) -> Option<(PlanName, usize)> {
-    let (plan, count) = references.by_plan.counts().find(|(plan, _)| document.plan(plan).is_none())?;
-    Some((plan.clone(), count))
+    let mut in_use = of_records.chain(scheduled);
+    let missing = in_use.find(|((original, _), _)| document.plan_by_original_name(original).is_none());
+    let Some(((original, tenants), is_scheduled)) = missing else { return Ok(()) };
+
+    let plan = active.current_plan_name(original).clone();
+    if document.plan(&plan).is_some() {
+        Err(PlanInUse::Replaced { plan, tenants })
+    } else if is_scheduled {
+        Err(PlanInUse::Scheduled { plan, tenants })
+    } else {
+        Err(PlanInUse::Records { plan, tenants })
+    }
 }
 
 #[cfg(test)]

@@ -61,8 +61,10 @@ fn gain(context: &TenantContext, before: &TenantRecord, after: &TenantRecord) ->
     }
 
     let allows = |settings: &TenantRecord, model: &ModelName| {
-        let plan = settings.plan.as_ref().and_then(|plan| context.document.plan(plan));
-        plan.and_then(|plan| plan.models.as_ref()).is_none_or(|models| models.contains(model))
+        context
+            .plan(settings)
+            .and_then(|plan| plan.models.as_ref())
+            .is_none_or(|models| models.contains(model))
     };
     let mut models = context.document.models.iter().map(|model| &model.name);
     let model = models.find(|model| allows(after, model) && !allows(before, model))?;

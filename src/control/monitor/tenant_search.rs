@@ -29,10 +29,7 @@ impl Monitor {
 
         let plan = |id: &str| {
             let id = TenantId::parse(id).ok()?;
-            match view.tenants.get(&id) {
-                Some(record) => record.plan.clone(),
-                None => configuration.tenant(&id)?.plan.clone(),
-            }
+            Some(view.tenants.effective(&configuration, &id).plan()?.name.clone())
         };
         let is_more = matches.ids.len() > limit;
         let tenants = matches

@@ -1,172 +1,198 @@
-//! Resolves `renamed_from`, so that a quota keeps its ID through any number of renames.
+//! Resolves `renamed_from`, so that a quota or a plan keeps its ID through any number of renames.
 //!
 //! In a file, `renamed_from` is a previous name, and may be deleted once it has been applied. In a stored
-//! revision, it is the quota's first name, from which its ID is derived. After the renames from `a` to `b` to
-//! `c`, the revision has `c: {renamed_from: a}`.
+//! revision, it is the first name, from which the ID is derived. After the renames from `a` to `b` to `c`, the
+//! revision has `c: {renamed_from: a}`.
+
+mod renamable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::ids::QuotaName;
-use config::quota::Quota;
+use config::gateway::GatewayConfiguration;
+use config::quota::{Plan, Quota};
 use serde::Deserialize;
 use state::accounts::Accounts;
-use state::key::limit_id;
 use state::view::View;
+
+pub use self::renamable::is_compatible;
+use self::renamable::{Renamable, Words};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
     #[error(
-        "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\". Did you mean \
-         \"{removed}\", which this change removes?"
+        "{title} \"{name}\" has `renamed_from: {old}`, but this cluster has no {noun} \"{old}\". Did you mean \
+         \"{removed}\", which this change removes?",
+        title = .words.title, noun = .words.noun
     )]
-    Misspelled { name: QuotaName, old: QuotaName, removed: QuotaName },
+    Misspelled { words: &'static Words, name: String, old: String, removed: String },
     #[error(
         "Quota \"{name}\" cannot keep the usage of \"{old}\", because its key, kind, period or unit \
          differs. Keep those unchanged, or remove `renamed_from` to start at 0."
     )]
-    Incompatible { name: QuotaName, old: QuotaName },
+    Incompatible { name: String, old: String },
     #[error(
-        "Quotas \"{first}\" and \"{second}\" would share their usage, because both have or had the name \
-         \"{original}\". Give the new quota a name that has not been used, and no `renamed_from`."
+        "{title}s \"{first}\" and \"{second}\" would share their {kept}, because both have or had the name \
+         \"{original}\". Give the new {noun} a name that has not been used, and no `renamed_from`.",
+        title = .words.title, noun = .words.noun, kept = .words.kept
     )]
-    SharedId { first: QuotaName, second: QuotaName, original: QuotaName },
+    SharedId { words: &'static Words, first: String, second: String, original: String },
 }
 
-/// Gives each of `quotas` the first name that the cluster knows it by. Returns warnings.
+/// Gives each quota and plan of `document` the first name that the cluster knows it by. Returns warnings.
 pub fn resolve_in(
     view: &View,
     accounts: &Accounts,
-    quotas: &mut [Quota],
+    document: &mut GatewayConfiguration,
 ) -> Result<Vec<String>, RenameError> {
-    let active = view.configuration.as_ref().map_or(&[][..], |active| &active.quotas);
-    if quotas == active {
+    let active = view.configuration.clone().unwrap_or_default();
+
+    // Reading the history is slow, and only a new or renamed quota or plan needs it.
+    let is_current =
+        are_current(&document.quotas, &active.quotas) && are_current(&document.plans, &active.plans);
+    let earlier = if is_current { Sections::default() } else { earlier_sections(view, accounts) };
+
+    let mut warnings = resolve(&mut document.quotas, &active.quotas, &earlier.quotas)?;
+    warnings.extend(resolve(&mut document.plans, &active.plans, &earlier.plans)?);
+    Ok(warnings)
+}
+
+fn are_current<T: Renamable>(items: &[T], active: &[T]) -> bool {
+    items.iter().all(|item| {
+        namesake(active, item)
+            .is_some_and(|known| item.renamed_from().is_none() || item.renamed_from() == known.renamed_from())
+    })
+}
+
+/// The sections of a configuration that have `renamed_from`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Sections {
+    quotas: Vec<Quota>,
+    plans: Vec<Plan>,
+}
+
+/// The quotas and plans of older revisions, newest first, and then the quotas that only have accounts left.
+fn earlier_sections(view: &View, accounts: &Accounts) -> Sections {
+    let mut earlier = Sections::default();
+    let revisions = view.history.iter().rev().skip(1);
+    for sections in revisions.filter_map(|stored| serde_json::from_str::<Sections>(&stored.json()).ok()) {
+        add_distinct(&mut earlier.quotas, sections.quotas);
+        add_distinct(&mut earlier.plans, sections.plans);
+    }
+
+    // Credit can outlast the revisions that had its quota.
+    add_distinct(&mut earlier.quotas, accounts.quotas().map(|(_, quota)| Quota::clone(quota)));
+    earlier
+}
+
+fn add_distinct<T: Renamable>(known: &mut Vec<T>, older: impl IntoIterator<Item = T>) {
+    let identity = |item: &T| (item.id(), item.name().clone());
+    let mut seen: BTreeSet<_> = known.iter().map(identity).collect();
+    known.extend(older.into_iter().filter(|item| seen.insert(identity(item))));
+}
+
+/// `earlier` has the items of older revisions, newest first.
+fn resolve<T: Renamable>(items: &mut [T], active: &[T], earlier: &[T]) -> Result<Vec<String>, RenameError> {
+    if items == active {
         return Ok(Vec::new());
     }
 
-    let is_current = |quota: &Quota| {
-        namesake(active, quota)
-            .is_some_and(|known| quota.renamed_from.is_none() || quota.renamed_from == known.renamed_from)
-    };
-    // Reading the history is slow, and only a new or renamed quota needs it.
-    if quotas.iter().all(is_current) {
-        return resolve(quotas, active, &[]);
-    }
-
-    resolve(quotas, active, &earlier_quotas(view, accounts))
-}
-
-/// The quotas of older revisions, newest first, and then those that only have accounts left.
-fn earlier_quotas(view: &View, accounts: &Accounts) -> Vec<Quota> {
-    #[derive(Deserialize)]
-    struct QuotasSection {
-        quotas: Vec<Quota>,
-    }
-
-    let revisions = view.history.iter().rev().skip(1);
-    let revisions = revisions.filter_map(|stored| serde_json::from_str::<QuotasSection>(&stored.json()).ok());
-    // Credit can outlast the revisions that had its quota.
-    let with_accounts = accounts.quotas().map(|(_, quota)| Quota::clone(quota));
-
-    let mut seen = BTreeSet::new();
-    let earlier = revisions.flat_map(|section| section.quotas).chain(with_accounts);
-    earlier.filter(|quota| seen.insert((limit_id(quota), quota.name.clone()))).collect()
-}
-
-/// Whether one of the two can continue the usage of the other.
-pub fn is_compatible(a: &Quota, b: &Quota) -> bool {
-    a.key == b.key && a.kind() == b.kind() && a.unit == b.unit
-}
-
-/// `earlier` has the quotas of older revisions, newest first.
-fn resolve(quotas: &mut [Quota], active: &[Quota], earlier: &[Quota]) -> Result<Vec<String>, RenameError> {
-    // By index: the quotas that are new, and those whose `renamed_from` names no known quota.
+    // By index: the items that are new, and those whose `renamed_from` names no known item.
     let mut added = Vec::new();
     let mut unknown = Vec::new();
-    for (index, quota) in quotas.iter_mut().enumerate() {
-        let current = namesake(active, quota);
-        let predecessor = predecessor(quota, current, active.iter().chain(earlier))?;
-        // The previous name of an already renamed quota may have left the history.
-        if predecessor.is_none() && current.is_none_or(|current| current.renamed_from.is_none()) {
-            unknown.extend(quota.renamed_from.clone().map(|old| (index, old)));
+    for (index, item) in items.iter_mut().enumerate() {
+        let current = namesake(active, item);
+        let predecessor = predecessor(item, current, active.iter().chain(earlier))?;
+        // The previous name of an already renamed item may have left the history.
+        if predecessor.is_none() && current.is_none_or(|current| current.renamed_from().is_none()) {
+            unknown.extend(item.renamed_from().map(|old| (index, old.to_string())));
         }
         match predecessor.or(current) {
-            Some(known) => continue_as(quota, known),
-            None if quota.renamed_from.is_none() => added.push(index),
+            Some(known) => continue_as(item, known),
+            None if item.renamed_from().is_none() => added.push(index),
             None => {}
         }
     }
 
-    let mut ids: BTreeSet<_> = quotas.iter().map(limit_id).collect();
-    // A quota that returns gets its usage back, unless another quota has taken that over.
+    let mut ids: BTreeSet<_> = items.iter().map(T::id).collect();
+    // An item that returns gets its ID back, unless another has taken that over.
     for index in added {
-        if let Some(known) = namesake(earlier, &quotas[index])
-            && ids.insert(limit_id(known))
+        if let Some(known) = namesake(earlier, &items[index])
+            && ids.insert(known.id())
         {
-            continue_as(&mut quotas[index], known);
+            continue_as(&mut items[index], known);
         }
     }
-    check_distinct(quotas)?;
+    check_distinct(items)?;
 
-    // A cluster that has never had a quota has nothing to lose.
+    // A cluster that has never had such an item has nothing to lose.
     if active.is_empty() && earlier.is_empty() {
         return Ok(Vec::new());
     }
 
-    // An unknown previous name is probably a typo if the change also removes a compatible quota.
+    // An unknown previous name is probably a typo if the change also removes a compatible item.
     let mut warnings = Vec::new();
     for (index, old) in unknown {
-        let name = quotas[index].name.clone();
-        let is_removed =
-            |known: &&Quota| is_compatible(known, &quotas[index]) && !ids.contains(&limit_id(known));
+        let name = items[index].name().to_string();
+        let is_removed = |known: &&T| known.is_compatible(&items[index]) && !ids.contains(&known.id());
         if let Some(removed) = active.iter().find(is_removed) {
-            return Err(RenameError::Misspelled { name, old, removed: removed.name.clone() });
+            return Err(RenameError::Misspelled {
+                words: T::WORDS,
+                name,
+                old,
+                removed: removed.name().to_string(),
+            });
         }
+
+        let Words { title, noun, kept } = T::WORDS;
         warnings.push(format!(
-            "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\", so no \
-             usage or credit is taken over. Correct the name, or remove `renamed_from`."
+            "{title} \"{name}\" has `renamed_from: {old}`, but this cluster has no {noun} \"{old}\", so it takes \
+             over no {kept}. Correct the name, or remove `renamed_from`."
         ));
     }
     Ok(warnings)
 }
 
-fn namesake<'a>(known: &'a [Quota], quota: &Quota) -> Option<&'a Quota> {
-    known.iter().find(|known| known.name == quota.name && is_compatible(known, quota))
+fn namesake<'a, T: Renamable>(known: &'a [T], item: &T) -> Option<&'a T> {
+    known.iter().find(|known| known.name() == item.name() && known.is_compatible(item))
 }
 
-/// The quota that `renamed_from` refers to. That is `current`, the active quota of the same name, if the
-/// rename was already applied.
-fn predecessor<'a>(
-    quota: &Quota,
-    current: Option<&'a Quota>,
-    known: impl Iterator<Item = &'a Quota>,
-) -> Result<Option<&'a Quota>, RenameError> {
-    let Some(old) = &quota.renamed_from else { return Ok(None) };
-    let mut named: Vec<&Quota> =
-        known.filter(|known| known.name == *old || known.original_name() == old).collect();
-    if current.is_some_and(|current| named.iter().any(|known| limit_id(known) == limit_id(current))) {
+/// The item that `renamed_from` refers to. That is `current`, the active item of the same name, if the rename
+/// was already applied.
+fn predecessor<'a, T: Renamable>(
+    item: &T,
+    current: Option<&'a T>,
+    known: impl Iterator<Item = &'a T>,
+) -> Result<Option<&'a T>, RenameError> {
+    let Some(old) = item.renamed_from() else { return Ok(None) };
+    let mut named: Vec<&T> =
+        known.filter(|known| known.name() == old || known.original_name() == old).collect();
+    if current.is_some_and(|current| named.iter().any(|known| known.id() == current.id())) {
         return Ok(current);
     }
-    named.sort_by_key(|known| known.name != *old);
-    match named.iter().find(|known| is_compatible(known, quota)) {
+    named.sort_by_key(|known| known.name() != old);
+    match named.iter().find(|known| known.is_compatible(item)) {
         None if !named.is_empty() => {
-            Err(RenameError::Incompatible { name: quota.name.clone(), old: old.clone() })
+            Err(RenameError::Incompatible { name: item.name().to_string(), old: old.to_string() })
         }
         found => Ok(found.copied()),
     }
 }
 
-fn continue_as(quota: &mut Quota, known: &Quota) {
-    quota.renamed_from = Some(known.original_name()).filter(|original| **original != quota.name).cloned();
+fn continue_as<T: Renamable>(item: &mut T, known: &T) {
+    let original = Some(known.original_name()).filter(|original| *original != item.name()).cloned();
+    item.set_renamed_from(original);
 }
 
-fn check_distinct(quotas: &[Quota]) -> Result<(), RenameError> {
+fn check_distinct<T: Renamable>(items: &[T]) -> Result<(), RenameError> {
     let mut names = BTreeMap::new();
-    for quota in quotas {
-        if let Some(first) = names.insert(limit_id(quota), quota.name.clone()) {
+    for item in items {
+        if let Some(first) = names.insert(item.id(), item.name()) {
             return Err(RenameError::SharedId {
-                first,
-                second: quota.name.clone(),
-                original: quota.original_name().clone(),
+                words: T::WORDS,
+                first: first.to_string(),
+                second: item.name().to_string(),
+                original: item.original_name().to_string(),
             });
         }
     }
@@ -178,6 +204,7 @@ mod tests {
     use std::assert_matches;
 
     use config::amount::{Amount, Unit};
+    use config::ids::QuotaName;
 
     use super::*;
 
@@ -239,6 +266,26 @@ mod tests {
         let (stored, warnings) = apply(&["a", "b", "b<x"]).expect("it changes nothing");
         assert_eq!(stored, quotas("b"));
         assert!(warnings[0].contains("no quota \"x\""), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_plan_keeps_its_first_name_and_shares_it_with_no_other() {
+        let plans = |entries: &str| {
+            config::gateway::parse(&format!("routes: []\nplans: {{{entries}}}"))
+                .expect("it is valid")
+                .value
+                .plans
+        };
+        let resolved = |entries: &str| {
+            let mut next = plans(entries);
+            resolve(&mut next, &plans("b: {renamed_from: a}"), &plans("a: {}")).map(|_| next)
+        };
+
+        assert_eq!(resolved("c: {renamed_from: b}"), Ok(plans("c: {renamed_from: a}")));
+        assert_eq!(resolved("b: {}"), Ok(plans("b: {renamed_from: a}")));
+        assert_eq!(resolved("a: {renamed_from: b}"), Ok(plans("a: {}")));
+        assert_matches!(resolved("a: {}, b: {}"), Err(RenameError::SharedId { .. }));
+        assert_matches!(resolved("c: {renamed_from: x}"), Err(RenameError::Misspelled { .. }));
     }
 
     #[test]

@@ -211,6 +211,39 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
 }
 
 #[test]
+fn tenants_and_scheduled_changes_follow_a_renamed_plan_and_its_rollback() {
+    let cluster = selling();
+    let with_plans = |plans: &str| {
+        let active = ok(&cluster.run(&["show", "1"]));
+        cluster.apply(&active.replace("gold: {", plans))
+    };
+    let assert_called = |plan: &str| {
+        let acme = cluster.admin(0, "/v1/tenants/acme").json();
+        assert_eq!((&acme["record"]["plan"], &acme["in_force"]["monthly"]), (&json!(plan), &json!("100")));
+        assert_contains(&tenant(&cluster, "show globex"), &format!("plan {plan}"));
+        let listed = tenant(&cluster, &format!("list --plan {plan}"));
+        assert!(listed.contains("acme") && listed.contains("globex"), "{listed}");
+        assert_eq!(cluster.admin(0, "/v1/usage?tenant=acme").json()["usage"][0]["plan"], plan);
+    };
+    tenant(&cluster, "set acme --plan gold");
+    ok(&cluster.run(&["quota", "grant", "monthly", "--tenant", "acme", "1", "--id", "order-1"]));
+    tenant(&cluster, "set globex --plan gold --at period-end");
+
+    assert_fails(&with_plans("business: {"), "add `renamed_from: gold`");
+    ok(&with_plans("business: {renamed_from: gold, "));
+    assert_called("business");
+
+    ok(&with_plans("team: {renamed_from: business, "));
+    assert_fails(&with_plans("gold: {}, team: {"), "would share their tenants");
+    assert_fails(&cluster.run(&["tenant", "set", "acme", "--plan", "gold"]), "expected the name of a plan");
+    tenant(&cluster, "set acme --plan team");
+    assert_called("team");
+
+    ok(&cluster.run(&["rollback", "1"]));
+    assert_called("gold");
+}
+
+#[test]
 fn an_import_stores_nothing_if_a_later_batch_would_be_rejected() {
     let cluster = selling();
     tenant(&cluster, "set zeta --plan gold");

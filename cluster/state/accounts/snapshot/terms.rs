@@ -37,12 +37,14 @@ impl Accounts {
         let horizon = if horizon == Horizon::default() { None } else { Some(TermsPartV1::Horizon(horizon)) };
         let [this_pass, previous_pass] =
             self.replay.followed.each_ref().map(|pass| in_parts(pass.iter().copied(), PART_MAX));
+        let plan_names = self.plan_names.0.iter().map(|(original, last)| (original.clone(), last.clone()));
 
         quotas
             .flat_map(|(id, references)| quota_parts(id, references))
             .chain(horizon)
             .chain(this_pass.map(TermsPartV1::FollowedInThisPass))
             .chain(previous_pass.map(TermsPartV1::FollowedInPreviousPass))
+            .chain(in_parts(plan_names, PART_MAX).map(TermsPartV1::PlanNames))
     }
 
     pub(super) fn restore_terms(&mut self, part: TermsPartV1) {
@@ -64,6 +66,7 @@ impl Accounts {
                 let Some(references) = self.quotas.references_mut(id) else { return };
                 references.earlier_settings.extend(timelines);
             }
+            TermsPartV1::PlanNames(names) => Arc::make_mut(&mut self.plan_names.0).extend(names),
             TermsPartV1::Horizon(horizon) => self.replay.horizon = horizon,
             TermsPartV1::FollowedInThisPass(serials) => {
                 Arc::make_mut(&mut self.replay.followed[0]).extend(serials);

@@ -31,6 +31,66 @@ fn a_scheduled_plan_starts_with_the_next_period_even_if_the_anchor_moves() {
     assert_eq!(ledger.stored(id).map(|row| (row.limit, row.earlier_terms)), Some((Some(5000), Vec::new())));
 }
 
+fn plans_on_bill(ledger: &Ledger, id: AccountId) -> Vec<String> {
+    let row = ledger.accounts().usage_of(id).expect("a row");
+    let earlier = row.earlier_terms.into_iter().map(|earlier| earlier.terms.plan);
+    earlier.chain([row.plan]).flatten().map(|plan| plan.to_string()).collect()
+}
+
+#[test]
+fn renaming_plans_changes_no_record_and_no_terms() {
+    for [free, pro] in [["hobby", "team"], ["pro", "free"]] {
+        let mut ledger = with_scheduled_downgrade();
+        let january = ledger.row("q", "acme").id;
+        let tenants = Arc::clone(ledger.state.tenants());
+        let renamed = format!(
+            "plans: {{{free}: {{renamed_from: free, limits: {{q: 10}}}},
+                      {pro}: {{renamed_from: pro, limits: {{q: {{included: 1000, up_to: 5000}}}}}}}}"
+        );
+
+        ledger.configure(MONTHLY, &renamed);
+
+        assert!(Arc::ptr_eq(&tenants, ledger.state.tenants()));
+        assert_eq!((ledger.row("q", "acme").limit, ledger.bill()), (Some(5000), (300, 0)));
+        assert_eq!(limit_at(&mut ledger, FEBRUARY), Some(10));
+        let february = ledger.row("q", "acme").id;
+        assert_eq!([january, february].map(|id| plans_on_bill(&ledger, id)), [[pro], [free]]);
+
+        ledger.configure(MONTHLY, PLANS);
+        assert_eq!([january, february].map(|id| plans_on_bill(&ledger, id)), [["pro"], ["free"]]);
+    }
+}
+
+#[test]
+fn a_bill_keeps_the_last_name_of_a_removed_plan() {
+    let mut ledger = selling(MONTHLY);
+    ledger.set("plan: pro");
+    let id = ledger.spend("acme", 300);
+    ledger.configure(MONTHLY, &PLANS.replace("pro: {", "team: {renamed_from: pro, "));
+    ledger.set("plan: free");
+
+    ledger.configure(MONTHLY, "plans: {free: {limits: {q: 10}}}");
+
+    ledger.through_snapshot();
+    assert_eq!(plans_on_bill(&ledger, id), ["team", "free"]);
+}
+
+#[test]
+fn an_entry_gets_the_plan_that_has_its_name_now() {
+    let quotas = format!("{MONTHLY}, rate: {{key: tenant, limit: 1/s}}");
+    let mut ledger = started(1, &quotas);
+    let [small, large] = ["limits: {q: 10, rate: 10/s}", "limits: {q: 20, rate: 20/s}"];
+    let entry = "tenants: {acme: {plan: a}}";
+    ledger.configure(&quotas, &format!("plans: {{a: {{{small}}}, b: {{{large}}}}}, {entry}"));
+
+    let swapped = format!("plans: {{a: {{renamed_from: b, {large}}}, b: {{renamed_from: a, {small}}}}}");
+    ledger.configure(&quotas, &format!("{swapped}, {entry}"));
+
+    assert_eq!(ledger.row("q", "acme").limit, Some(20));
+    ledger.state.check_all();
+    ledger.through_snapshot();
+}
+
 #[test]
 fn a_cancelled_change_is_not_applied() {
     let mut ledger = with_scheduled_downgrade();

@@ -23,9 +23,14 @@ impl Tenants {
     pub fn effective<'a>(&'a self, document: &'a GatewayConfiguration, id: &TenantId) -> EffectiveTenant<'a> {
         let record = self.get(id).map(AsRef::as_ref);
         let entry = if record.is_some() { None } else { document.tenant(id) };
-        let plan = record.map_or_else(|| entry?.plan.as_ref(), |record: &TenantRecord| record.plan.as_ref());
+        let plan = match record {
+            Some(TenantRecord { plan, .. }) => {
+                plan.as_ref().and_then(|name| document.plan_by_original_name(name))
+            }
+            None => entry.and_then(|entry| document.plan(entry.plan.as_ref()?)),
+        };
         let record = record.map(|record| (record, &self.pending_renames));
-        EffectiveTenant { record, entry, plan: plan.and_then(|name| document.plan(name)), key: None }
+        EffectiveTenant { record, entry, plan, key: None }
     }
 }
 

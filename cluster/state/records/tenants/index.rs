@@ -71,6 +71,7 @@ fn ids_from(ids: &OrderedSet<TenantId>, start: Bound<TenantId>) -> impl Iterator
 /// The plans and quotas that records, or scheduled changes, refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantReferences {
+    /// By the plan's original name.
     pub by_plan: TenantGroups<PlanName>,
     /// By the quotas for which a tenant has its own limit.
     pub by_quota: TenantGroups<QuotaName>,

@@ -44,6 +44,12 @@ impl TenantUpdate {
         Tenant { id: current.id, plan, limits, billing_anchor }.into()
     }
 
+    /// See [`TenantRecord::with_current_plan_name`].
+    #[must_use]
+    pub fn with_current_plan_name(&self, document: &GatewayConfiguration) -> Self {
+        Self { set: self.set.with_current_plan_name(document), ..self.clone() }
+    }
+
     /// `later`, with the settings that only this update names.
     pub(super) fn followed_by(&self, later: &Self) -> Self {
         let for_plan = if later.removes_plan || later.set.plan.is_some() { later } else { self };
@@ -102,7 +108,9 @@ impl Tenants {
         if update.expected.as_ref().is_some_and(|expected| *expected != self.version(document, id)) {
             return Err(TenantsError::Stale(id.clone()));
         }
-        if let Some(plan) = update.set.plan.as_ref().filter(|plan| document.plan(plan).is_none()) {
+        if let Some(plan) =
+            update.set.plan.as_ref().filter(|plan| document.plan_by_original_name(plan).is_none())
+        {
             return Err(TenantsError::UnknownPlan(plan.clone()));
         }
         for (quota, limit) in update.set.all_limits() {
@@ -124,7 +132,7 @@ impl Tenants {
     pub fn settings(&self, document: &GatewayConfiguration, id: &TenantId) -> TenantRecord {
         match (self.renamed(id), document.tenant(id)) {
             (Some(record), _) => Arc::unwrap_or_clone(record),
-            (None, Some(entry)) => entry.clone().into(),
+            (None, Some(entry)) => TenantRecord::of_entry(entry.clone(), document),
             (None, None) => TenantRecord::new(id.clone(), None, Vec::new()),
         }
     }

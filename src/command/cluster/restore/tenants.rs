@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::usage::time_of;
+use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
 use state::State;
 use state::key::limit_id;
@@ -61,7 +62,8 @@ pub fn settings(backup: &State, later: &State) -> Vec<String> {
             Some(change) => change.update.merge(before, configuration),
             None => before.settings(configuration, id),
         };
-        let changed = update_flags(&difference(&restored, after.settings(configuration, id), &names));
+        let changed =
+            update_flags(&difference(&restored, after.settings(configuration, id), &names), configuration);
         let is_removed = before.get(id).is_some() && after.get(id).is_none();
         if !changed.is_empty() && !is_removed {
             lines.push(format!("tenant {id} was changed: {set}{changed}"));
@@ -72,7 +74,7 @@ pub fn settings(backup: &State, later: &State) -> Vec<String> {
             scheduled if scheduled == pending => {}
             Some(change) => lines.push(format!(
                 "a change of tenant {id} was scheduled: {set}{} --at {}",
-                update_flags(&change.update),
+                update_flags(&change.update, configuration),
                 time_of(change.at)
             )),
             None => lines.push(format!(
@@ -113,7 +115,8 @@ fn difference(
     TenantUpdate { set: new, removes_plan, removes_billing_anchor, removed_limits, expected: None }
 }
 
-fn update_flags(update: &TenantUpdate) -> String {
+fn update_flags(update: &TenantUpdate, configuration: &GatewayConfiguration) -> String {
+    let update = update.with_current_plan_name(configuration);
     [
         if update.removes_plan { " --clear-plan".to_owned() } else { flags("plan", &update.set.plan) },
         flags("limit", update.set.all_limits().map(|(quota, limit)| format!("{quota}={limit}"))),

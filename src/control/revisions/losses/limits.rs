@@ -74,7 +74,7 @@ fn plan_limits<'a>(
     configuration: &'a GatewayConfiguration,
     quota: &'a Quota,
 ) -> impl Iterator<Item = (&'a PlanName, &'a LimitValue)> {
-    configuration.plans.iter().filter_map(|plan| Some((&plan.name, plan.limits.get(&quota.name)?)))
+    configuration.plans.iter().filter_map(|plan| Some((plan.original_name(), plan.limits.get(&quota.name)?)))
 }
 
 /// The new limit of an API key that has its own.

@@ -83,8 +83,9 @@ fn check_own_limits(change: &Comparison<'_>, successors: &Successors<'_>, warnin
 fn check_removed_plans(change: &Comparison<'_>, warnings: &mut Vec<String>) {
     let mut removed_plans = BTreeMap::<_, Affected>::new();
     for references in [change.tenants.record_references(), change.tenants.scheduled_references()] {
-        for (plan, _) in references.by_plan.counts().filter(|(plan, _)| change.after.plan(plan).is_none()) {
-            let affected = removed_plans.entry(plan).or_default();
+        let plans = references.by_plan.counts().map(|(plan, _)| plan);
+        for plan in plans.filter(|plan| change.after.plan_by_original_name(plan).is_none()) {
+            let affected = removed_plans.entry(change.before.current_plan_name(plan)).or_default();
             references.by_plan.ids(plan).for_each(|id| affected.add_tenant(id.as_str()));
         }
     }

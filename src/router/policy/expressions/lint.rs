@@ -155,11 +155,17 @@ fn unknown_plan(
         }
     };
 
-    // In `caller.?plan.orValue('free') == 'free'`, the name stands for tenants without a plan.
+    // In `caller.?plan.orValue('free') == 'free'`, the name stands for tenants without a plan. If the
+    // plan `free` was renamed, its tenants must still be named.
+    let is_left_behind = |name: &str| {
+        let mut renamed = document.plans.iter().filter(|plan| plan.original_name().as_str() == name);
+        renamed.any(|plan| !program.reads().plans.contains(plan.name.as_str()))
+    };
+    let means_no_plan = |name: &str| program.has_default(name) && !is_left_behind(name);
+
     let plans = || document.plans.iter().map(|plan| plan.name.as_str());
     let named = program.reads().plans.iter();
-    let unknown =
-        named.filter(|name| !program.has_default(name) && plans().all(|plan| plan != name.as_str()));
+    let unknown = named.filter(|name| !means_no_plan(name) && plans().all(|plan| plan != name.as_str()));
     let name = unknown.rev().max_by_key(|name| is_unsafe(name))?;
 
     let sentence = format!("No tenant can have the plan {name:?}.");

@@ -302,6 +302,23 @@ fn an_expression_must_fit_its_route() {
 }
 
 #[test]
+fn a_comparison_with_the_old_name_of_a_plan_is_unsafe() {
+    let is_unsafe = vec![config::diagnostic::Severity::Unsafe];
+    for (rule, expected) in [
+        ("caller.plan != 'free'", is_unsafe.clone()),
+        ("caller.?plan.orValue('free') != 'free'", is_unsafe),
+        ("!(caller.?plan.orValue('free') in ['free', 'pro'])", vec![]),
+    ] {
+        let text = source(&[API_KEYS, &format!("require: {{a: \"{rule}\"}}")]);
+        let document = parse(&text.replace("{pro: {}}", "{pro: {renamed_from: free}}"));
+
+        let findings = lint::warnings(&document, &Programs::compile(document.expressions()));
+
+        assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.severity)), expected, "{rule}");
+    }
+}
+
+#[test]
 fn an_expression_that_misses_its_purpose_is_a_warning() {
     for (text, expected) in [
         (source(&[API_KEYS, "require: {a: caller.plan == 'pro'}"]), ""),
