@@ -8,6 +8,7 @@
 //! state of an old protocol is converted as soon as it is read.
 
 mod file;
+mod old_data;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::node::NodeFile;
+use state::tenants::TenantsError;
 use state::{PROTOCOL_MAX, State};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
@@ -22,8 +24,9 @@ use world::World;
 use world::fatal::Fatal;
 
 pub use self::file::{BackupInfo, InvalidBackup, Verifier, chunks};
+pub use self::old_data::OldData;
 use crate::raft::machine::{check_protocol, switch_offline};
-use crate::raft::offline::{self, DiskContents};
+use crate::raft::offline::DiskContents;
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
 pub use crate::recover::peers::PeerConflict;
 use crate::recover::{self, Recovered};
@@ -66,6 +69,14 @@ pub enum RestoreError {
         .data.display()
     )]
     NotLater { data: PathBuf },
+    #[error(
+        "Cannot read the old data in {}: {source}. Without it, the restore would undo the revocations after the \
+         backup. Name the data directory of another old node with --compare, or pass --allow-data-loss.",
+        .data.display()
+    )]
+    OldDataUnreadable { data: PathBuf, source: io::Error },
+    #[error("Cannot keep the suspensions after the backup. {0}")]
+    Suspensions(TenantsError),
     #[error(transparent)]
     Peer(#[from] PeerConflict),
     /// The directory is locked or unusable, or the node is limited to an older protocol.
@@ -154,24 +165,14 @@ impl DecodedBackup {
         &self.content.state
     }
 
-    /// Reads the state in `data`, the data directory of a stopped node, to find out what a restore undoes.
+    /// Stops the credentials and tenants that the old cluster has stopped after the backup.
     ///
     /// # Errors
-    /// If the directory is unreadable, or does not continue this backup.
-    pub async fn read_later_state(&self, world: &World, data: &Path) -> Result<State, RestoreError> {
-        let unreadable = |source| RestoreError::Read { path: data.to_owned(), source };
-        let not_later = || RestoreError::NotLater { data: data.to_owned() };
-
-        // Locking would create a missing directory.
-        world.disk.read(&data.join(recover::IDENTITY)).map_err(unreadable)?.ok_or_else(not_later)?;
-        let _lock = world.disk.lock(data).map_err(unreadable)?;
-        let mut held = offline::read(world).await.map_err(unreadable)?;
-        switch_offline(&mut held.state, held.last.map_or(0, |id| id.index));
-
-        // Unlike the cluster ID, the secret survives earlier restores.
-        let is_later = held.state.secret() == self.state().secret()
-            && held.last.is_some_and(|id| id.index >= self.info.index);
-        if is_later { Ok(held.state) } else { Err(not_later()) }
+    /// [`RestoreError::Suspensions`].
+    pub fn carry_over(&mut self, old: &OldData, node: Option<&NodeFile>) -> Result<(), RestoreError> {
+        let protocol_max = node.and_then(|node| node.cluster.protocol_max).unwrap_or(PROTOCOL_MAX);
+        let carried = self.content.state.carry_over(&old.state, self.info.index + 1, protocol_max);
+        carried.map_err(RestoreError::Suspensions)
     }
 
     /// Turns the empty data directory of the stopped `node` into a new single-node cluster with this state.

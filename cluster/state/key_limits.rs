@@ -25,6 +25,7 @@ pub(crate) type KeyOverride = (Key, Option<LimitValue>);
 impl State {
     pub(crate) fn change_keyring(&mut self, index: u64, change: &KeyringChange) -> Result<u64, KeyringError> {
         let entry = self.entry_context(index);
+        let issuer = self.issuer_to_bind(change)?;
         let keyring = Arc::make_mut(&mut self.records.keyring);
         let affected = match change {
             KeyringChange::CreateWith(key, _) => Some(Arc::from(key.clone())),
@@ -33,6 +34,10 @@ impl State {
             _ => None,
         };
         keyring.apply(change, entry)?;
+        if let Some(issuer) = issuer {
+            keyring.bind_revocations(&[issuer], index);
+        }
+
         if let Some(key) = affected {
             let settings = keyring.settings(&key.name).cloned().unwrap_or_default();
             if entry.old_rules().before_plan_references() {

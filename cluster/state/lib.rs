@@ -13,6 +13,8 @@
 //! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
 //! | `key_limits` | does the same for the limits of API keys |
+//! | [`issuer_revocations`] | keeps the revocations of an issuer when it is renamed |
+//! | `carry_over` | keeps later revocations and suspensions when a backup is restored |
 //! | `plan_references` | lets the ledger refer to plans and records instead of copying their limits |
 //! | `quota_renames` | rewrites the records that have a limit for a renamed quota |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
@@ -40,12 +42,14 @@
 pub mod accounts;
 pub mod blob;
 pub mod calendar;
+mod carry_over;
 pub mod clock;
 pub mod codec;
 pub mod command;
 mod digest;
 pub mod holder;
 pub mod ids;
+pub mod issuer_revocations;
 mod key_limits;
 mod layouts;
 pub mod leader;
@@ -192,7 +196,7 @@ impl State {
                 Outcome::Idempotency(Arc::make_mut(&mut self.records.idempotency).apply(change, entry))
             }
             Command::SetProtocol(protocol) => {
-                self.set_protocol(*protocol);
+                self.set_protocol(index, *protocol);
                 Outcome::None
             }
             Command::Audit(act) => {
@@ -234,10 +238,13 @@ impl State {
         }
     }
 
-    fn set_protocol(&mut self, protocol: u16) {
+    fn set_protocol(&mut self, index: u64, protocol: u16) {
         let previous = self.old_rules();
         self.protocol = self.protocol.max(Some(protocol));
         self.convert_old_data(previous);
+        if self.binds_revocations() {
+            self.bind_stored_revocations(index);
+        }
         self.derive_client_keys();
         self.derive_rules();
     }
@@ -368,6 +375,7 @@ impl State {
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), old_rules);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
+        self.follow_issuers(index, previous.as_deref());
         self.index_entries(previous.as_deref());
         self.index_tenants(&rewritten);
 

@@ -18,7 +18,7 @@ use config::ids::{BadName, IssuerName, TenantId};
 use config::redaction::REDACTED;
 use config::units::{BadUnit, UnixS};
 use control::clocks::TimeRange;
-use state::keyring::{Keyring, KeyringChange, RevocationScope, RevocationTarget};
+use state::keyring::{Keyring, KeyringChange, Revocation, RevocationScope, RevocationTarget};
 use world::UnixMs;
 
 use super::extract::{JsonBody, later, optional_duration};
@@ -70,7 +70,7 @@ pub async fn revoke(
     JsonBody(request): JsonBody<RevokeRequest>,
 ) -> Result<Json<RevokeResponse>, AdminRejection> {
     let view = admin.replica.view();
-    let undone = undone_token(&view.keyring, &request);
+    let undone = undone(&view.keyring, &request);
     let secret = match undone {
         Some(_) => None,
         None => {
@@ -105,17 +105,22 @@ pub async fn revoke(
     Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
 }
 
-/// The stored revocation of a token that the request undoes. Its ID is compared as it is, because it may be
-/// [a credential](is_credential).
-fn undone_token(keyring: &Keyring, request: &RevokeRequest) -> Option<RevocationTarget> {
-    let RevokeRequest { undo: true, token: Some(id), tenant: None, subject: None, secret: None, .. } =
-        request
-    else {
+/// The stored revocation that the request undoes. Its issuer may have been removed. A token ID is compared as
+/// it is, because it may be [a credential](is_credential).
+fn undone(keyring: &Keyring, request: &RevokeRequest) -> Option<RevocationTarget> {
+    let RevokeRequest { undo: true, secret: None, issuer, tenant, subject, token, .. } = request else {
         return None;
     };
-    let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose().ok()?;
-    let revoked = RevocationTarget { issuer, scope: RevocationScope::Token(id.clone()) };
-    keyring.revocations().any(|(stored, ..)| *stored == revoked).then_some(revoked)
+    let issuer = issuer.as_deref().map(IssuerName::parse).transpose().ok()?;
+    let scope = match (tenant, subject, token) {
+        (Some(tenant), None, None) => RevocationScope::Tenant(TenantId::parse(tenant).ok()?),
+        (None, Some(subject), None) => RevocationScope::Subject(subject.clone()),
+        (None, None, Some(id)) => RevocationScope::Token(id.clone()),
+        (None, None, None) => RevocationScope::All,
+        _ => return None,
+    };
+    let revoked = RevocationTarget { issuer, scope };
+    keyring.revoked_until(&revoked).is_some().then_some(revoked)
 }
 
 /// Only a large tenant needs a blocking thread, so no other revocation waits for a slot.
@@ -274,19 +279,15 @@ fn default_retention(
 pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<RevocationList> {
     let keyring = admin.replica.view().keyring.clone();
     let shown = |id: &str| Some(if is_credential(&keyring, id) { REDACTED } else { id }.to_owned());
-    let info = |(RevocationTarget { issuer, scope: whose }, issued_until, kept_until): (
-        &RevocationTarget,
-        UnixMs,
-        UnixMs,
-    )| {
-        let (kind, of) = match whose {
+    let info = |Revocation { issuer, scope, issued_until, kept_until }: Revocation<'_>| {
+        let (kind, of) = match scope {
             RevocationScope::All => (RevocationKind::All, None),
             RevocationScope::Tenant(tenant) => (RevocationKind::Tenant, shown(tenant.as_str())),
             RevocationScope::Subject(subject) => (RevocationKind::Subject, shown(subject)),
             RevocationScope::Token(token) => (RevocationKind::Token, shown(token)),
         };
         RevocationInfo {
-            issuer: issuer.as_ref().map(ToString::to_string),
+            issuer: issuer.map(str::to_owned),
             kind,
             of,
             issued_until_ms: (issued_until.0 < u64::MAX).then_some(issued_until.0),

@@ -151,7 +151,8 @@ pub struct ChangeOptions {
     /// Apply the change even if it breaks the clients of an OpenAPI contract.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_breaking: bool,
-    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
+    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit
+    /// or revocations.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
     /// If the change adds a secret or a TLS file, also reject it while a member is down. Running members must

@@ -140,7 +140,8 @@ pub struct RevocationList {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RevocationInfo {
-    /// Null if the revocation applies to every issuer.
+    /// The issuer's current or last name, or its `iss` if another issuer has taken that name. Null if the
+    /// revocation applies to every issuer.
     pub issuer: Option<String>,
     /// Which tokens are revoked: all, those of a tenant or a subject, or a single token.
     pub kind: RevocationKind,

@@ -41,6 +41,7 @@ impl Verifiers {
 
         let facts = TokenFacts {
             issuer: issuer.name.clone(),
+            source: self.service_source(issuer),
             tenant: tenant.clone(),
             subject: client.map(Box::from),
             id: None,

@@ -124,7 +124,8 @@ pub struct ChangeArgs {
     /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
     #[arg(long)]
     pub allow_breaking: bool,
-    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit.
+    /// Apply the change even if it restarts a used calendar quota, deletes past usage, or removes unspent credit
+    /// or revocations.
     #[arg(long)]
     pub allow_data_loss: bool,
     /// If the change adds a secret or a TLS file, also fail while a member is down. Running members must
@@ -347,7 +348,7 @@ pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode,
             overridden_lines(&plan.tenants_with_records),
             operation_lines(&plan.operations),
             if plan.loses_data {
-                "This change removes credit or usage, so it needs --allow-data-loss.\n"
+                "This change removes credit, usage or revocations, so it needs --allow-data-loss.\n"
             } else {
                 ""
             },

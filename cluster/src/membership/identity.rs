@@ -45,7 +45,7 @@ impl From<IdentityError> for Fatal {
     }
 }
 
-fn stored(world: &World, path: &Path) -> io::Result<Option<IdentityV1>> {
+pub(crate) fn stored(world: &World, path: &Path) -> io::Result<Option<IdentityV1>> {
     let Some(record) = world.disk.read(path)? else { return Ok(None) };
     Ok(Some(codec::decode_stored(codec::open(Kind::Identity, &record)?)?))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::amount::Amount;
-use config::ids::{EndpointSetName, ModelName, PlanName, QuotaName, TenantId};
+use config::ids::{EndpointSetName, IssuerName, ModelName, PlanName, QuotaName, TenantId};
 use config::period::BillingAnchor;
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use crate::certificates::{AcmeClient, AcmeHost, StoredCertificate};
 use crate::endpoint_sets::EndpointSet;
 use crate::idempotency::{IdempotencyRecord, StoredResponse};
 use crate::ids::ClusterTime;
-use crate::keyring::{KeyLimit, KeySettings, RevokedSecret};
+use crate::keyring::{KeyLimit, KeySettings, RevokedIssuer, RevokedSecret};
 use crate::tenants::{PeriodEndPass, ScheduledChange, Slot, Suspension, TenantRecord, TenantStatus};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +102,14 @@ struct RevokedSecretV1 {
     index: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "RevokedIssuer")]
+struct RevokedIssuerV1 {
+    name: Option<IssuerName>,
+    iss: Vec<String>,
+    verifiers: Vec<u64>,
+}
+
 stored_as! {
     TenantRecord => TenantRecordV2,
     TenantStatus => TenantStatusV1,
@@ -109,4 +117,5 @@ stored_as! {
     PeriodEndPass => PeriodEndPassV1,
     KeySettings => KeySettingsV1,
     RevokedSecret => RevokedSecretV1,
+    RevokedIssuer => RevokedIssuerV1,
 }

@@ -20,7 +20,9 @@ use crate::contracts::ContractChunk;
 use crate::idempotency::{IdempotencyKey, Origin};
 use crate::ids::{ClusterTime, Key, LimitId, RaftId, Revision, SessionId};
 use crate::keyring::operators::{Operator, OperatorName};
-use crate::keyring::{ApiKey, KeyHash, KeySettings, RevocationTarget, RevokedSecret};
+use crate::keyring::{
+    ApiKey, KeyHash, KeySettings, RevocationScope, RevocationTarget, RevokedIssuer, RevokedSecret,
+};
 use crate::ledger::bucket::Tally;
 use crate::ledger::limits::TenantLimitKey;
 use crate::ledger::sessions::{Session, Sessions};
@@ -141,6 +143,8 @@ pub enum PartV1 {
     ListedAsPrevious,
     /// The log index of the last purge of the response cache.
     LastCachePurge(u64),
+    /// At most `PART_MAX` revocations of one issuer, each with its `issued_until` and `kept_until`.
+    IssuerRevocations(RevokedIssuer, Vec<(RevocationScope, (UnixMs, UnixMs))>),
     /// At most `PART_MAX` deleted API keys, each with its tenant and the log index of its deletion.
     DeletedKeys(Vec<(KeyName, TenantId, u64)>),
 }

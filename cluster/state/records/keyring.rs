@@ -6,6 +6,7 @@
 
 mod api_keys;
 mod by_tenant;
+mod carry_over;
 mod cookie_key;
 mod deleted_keys;
 mod key_edits;
@@ -13,11 +14,12 @@ mod key_settings;
 mod key_table;
 pub mod operators;
 mod revocations;
+pub(crate) mod revoked_issuers;
 mod revoked_secrets;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use config::ids::{KeyName, TenantId};
+use config::ids::{IssuerName, KeyName, TenantId};
 use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
@@ -33,7 +35,8 @@ pub use self::key_settings::{KeyLimit, KeySettings, KeyUpdate};
 use self::key_table::KeyTable;
 use self::operators::{Operator, OperatorChange, OperatorName, Operators};
 use self::revocations::Revocations;
-pub use self::revocations::{RevocationKind, RevocationScope, RevocationTarget, TokenFacts};
+pub use self::revocations::{Revocation, RevocationKind, RevocationScope, RevocationTarget, TokenFacts};
+pub use self::revoked_issuers::{IssuerSource, RevokedIssuer};
 pub use self::revoked_secrets::RevokedSecret;
 use self::revoked_secrets::RevokedSecrets;
 use super::{EntryContext, Parts, Record};
@@ -166,6 +169,8 @@ pub enum KeyringError {
         Keyring::REVOCATIONS_MAX
     )]
     RevocationsFull,
+    #[error("Nothing was revoked, because issuer \"{0}\" was renamed or removed meanwhile.")]
+    UnknownIssuer(IssuerName),
     #[error("Operator {0} already exists. Remove it first with `quorumgate operator remove {0}`.")]
     OperatorExists(OperatorName),
     #[error("This credential is already in use by operator {0}.")]
@@ -297,13 +302,12 @@ impl Record for Keyring {
         // Stores the index even if the keyring is empty again.
         let changed = (at > 0).then(|| PartV1::ApiKeys(at, Vec::new()));
         let keys = self.keys().map(|key| ApiKey::clone(key));
-        let revocations = self.revocations().map(|(revoked, issued, kept)| (revoked.clone(), (issued, kept)));
         let operators = self.operators.iter().map(|operator| Operator::clone(operator));
         let settings = self.keys_with_settings().map(|(key, it)| (key.name.clone(), it.clone()));
         let parts = changed
             .into_iter()
             .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, keys)))
-            .chain(in_parts(revocations, PART_MAX).map(move |part| PartV1::Revocations(at, part)))
+            .chain(self.revocations.parts(at))
             .chain(in_parts(operators, PART_MAX).map(PartV1::Operators))
             .chain(in_parts(self.operators.scopes(), SETTINGS_PER_PART).map(PartV1::OperatorScopes))
             .chain(in_parts(settings, SETTINGS_PER_PART).map(PartV1::KeySettings))
@@ -324,6 +328,7 @@ impl Record for Keyring {
                 self.changed_at = at;
                 self.revocations.restore(revocations);
             }
+            PartV1::IssuerRevocations(issuer, scopes) => self.revocations.restore_issuer(issuer, scopes),
             PartV1::Operators(all) => all.into_iter().for_each(|operator| self.operators.insert(operator)),
             PartV1::OperatorScopes(all) => {
                 all.into_iter().for_each(|(name, scopes)| self.operators.set_scopes(&name, scopes));

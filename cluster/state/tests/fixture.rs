@@ -65,7 +65,7 @@ pub(crate) fn item(key: Key, lid: Option<LeaseId>, held: u64, spent: u64, max: u
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     pub state: State,
-    index: u64,
+    pub index: u64,
     seqs: std::collections::BTreeMap<SessionId, u64>,
 }
 

@@ -2,6 +2,7 @@
 //! services.
 
 mod algorithm;
+pub mod iss;
 mod key;
 mod key_material;
 mod login;

@@ -132,7 +132,7 @@ fn reject(view: &View, text: &str) -> Option<AdminRejection> {
 fn reject_jwt(view: &View, text: &str) -> Option<AdminRejection> {
     // A record that already has such a name can still be removed.
     let is_stored = |token: &str| {
-        let mut revoked = view.keyring.revocations().map(|(target, ..)| &target.scope);
+        let mut revoked = view.keyring.revocations().map(|revocation| revocation.scope);
         revoked.any(|scope| matches!(scope, RevocationScope::Subject(subject) if subject.contains(token)))
             || TenantId::parse(token).is_ok_and(|id| known_tenants::is_declared(view, &id))
     };

@@ -362,6 +362,7 @@ impl Checked {
 
         let active = view.configuration.clone().unwrap_or_default();
         let mut losses = Losses::of(&active, &document, &view.tenants, &view.keyring, accounts);
+        losses.add_revocations(&view, &document);
         if change.is_rollback(&view) {
             losses.accept_restarts();
         }

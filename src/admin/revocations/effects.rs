@@ -85,7 +85,7 @@ fn warn_of_secret(keyring: &Keyring, id: &str) -> Option<String> {
 }
 
 fn of_undo(keyring: &Keyring, revoked: &RevocationTarget) -> RevokeResponse {
-    let unchanged = keyring.revocations().all(|(stored, ..)| stored != revoked);
+    let unchanged = keyring.revoked_until(revoked).is_none();
     let mut warnings = Vec::new();
     if unchanged {
         warnings.push(

@@ -28,7 +28,7 @@ pub(super) async fn revoke_remaining_keys(
     }
 
     // A view from before the revocation may lack keys that it covers.
-    if !view.keyring.revocations().any(|(stored, until, _)| *stored == revoked && until >= issued_until) {
+    if view.keyring.revoked_until(&revoked) < Some(issued_until) {
         return Err(incomplete(&tenant, "This node has not applied it yet."));
     }
 

@@ -4,21 +4,16 @@
 //! the same keys, so its issuer is a template with `{tenantid}`, and `allowed_tenants` decides which tenants
 //! are accepted.
 
+use config::identity::iss::tenant;
 use config::identity::{ANY_TENANT, Issuer, TENANT_PLACEHOLDER};
 use serde_json::Value;
 
 use super::claims::Claims;
 use crate::error::AuthError;
 
-/// Google documents both forms for its ID tokens.
-const GOOGLE: (&str, &str) = ("https://accounts.google.com", "accounts.google.com");
-
 /// Whether `iss` has the issuer's form. Its tenant may still be rejected by [`check`].
 pub(super) fn fits(issuer: &Issuer, iss: &str) -> bool {
-    if is_template(issuer) {
-        return tenant(issuer, iss).is_some();
-    }
-    iss == issuer.issuer || (issuer.issuer.as_str(), iss) == GOOGLE
+    config::identity::iss::fits(&issuer.issuer, iss)
 }
 
 pub(super) fn is_template(issuer: &Issuer) -> bool {
@@ -30,7 +25,7 @@ pub(super) fn check(issuer: &Issuer, claims: &Claims) -> Result<(), AuthError> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     let iss = text("iss").filter(|iss| fits(issuer, iss));
     let iss = iss.ok_or(AuthError::Invalid { reason: "iss is not that of the issuer" })?;
-    let Some(tenant) = tenant(issuer, iss) else { return Ok(()) };
+    let Some(tenant) = tenant(&issuer.issuer, iss) else { return Ok(()) };
     if text("tid") != Some(tenant) {
         return Err(AuthError::Invalid { reason: "tid differs from the tenant in iss" });
     }
@@ -46,15 +41,7 @@ pub(super) fn check(issuer: &Issuer, claims: &Claims) -> Result<(), AuthError> {
 /// that are valid for one tenant only. The member is not standard, so it is ignored for other issuers.
 pub(super) fn allows_key(issuer: &Issuer, claims: &Claims, key_issuer: &str) -> bool {
     let iss = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
-    tenant(issuer, iss).is_none_or(|tenant| key_issuer.replace(TENANT_PLACEHOLDER, tenant) == iss)
-}
-
-/// The part of `iss` that replaces the issuer's placeholder.
-fn tenant<'i>(issuer: &Issuer, iss: &'i str) -> Option<&'i str> {
-    let (before, after) = issuer.issuer.split_once(TENANT_PLACEHOLDER)?;
-    let tenant = iss.strip_prefix(before)?.strip_suffix(after)?;
-    let is_id = !tenant.is_empty() && tenant.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    is_id.then_some(tenant)
+    tenant(&issuer.issuer, iss).is_none_or(|tenant| key_issuer.replace(TENANT_PLACEHOLDER, tenant) == iss)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use config::identity::{Introspection, Issuer};
 use config::ids::TenantId;
 use serde_json::Value;
-use state::keyring::TokenFacts;
+use state::keyring::{IssuerSource, TokenFacts};
 use world::UnixMs;
 
 use super::claims::{Claims, bound_thumbprint, date, find, identifier, scopes, values};
@@ -31,6 +31,7 @@ const DEFAULT_TYPES: [&str; 3] = ["JWT", "at+jwt", "JOSE"];
 #[derive(Debug)]
 pub(super) struct Policy {
     pub(super) issuer: Issuer,
+    pub(super) source: IssuerSource,
     pub(super) leeway_ms: u64,
     pub(super) keys: KeySet,
     pub(super) tenant_claim: Arc<str>,
@@ -230,8 +231,11 @@ impl Policy {
     pub(super) fn facts(&self, claims: &Claims) -> Result<TokenFacts, AuthError> {
         let tenant = find(claims, &self.tenant_claim).and_then(identifier);
         let own = |name: &str| claims.get(name).and_then(identifier).map(Box::from);
+        // An introspection response may have no `iss`.
+        let iss = claims.get("iss").and_then(Value::as_str).unwrap_or(&self.issuer.issuer);
         Ok(TokenFacts {
             issuer: self.issuer.name.clone(),
+            source: IssuerSource { iss: Some(iss.to_owned()), verifier: self.source.verifier },
             tenant: tenant.and_then(|tenant| TenantId::parse(&tenant).ok()),
             subject: own("sub"),
             id: own("jti"),

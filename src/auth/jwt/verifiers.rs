@@ -8,6 +8,7 @@ use config::ids::IssuerName;
 use gateway_io::unusable::Unusable;
 use serde_json::Value;
 use state::ids::Revision;
+use state::keyring::IssuerSource;
 use world::UnixMs;
 
 use super::claims::Claims;
@@ -102,6 +103,7 @@ impl Verifiers {
             tenant_claim: issuer.tenant_claim.as_str().into(),
             client_claim: issuer.client_claim.as_str().into(),
             issuer: issuer.clone(),
+            source: IssuerSource::of(issuer),
         }
     }
 
@@ -201,6 +203,12 @@ impl Verifiers {
     pub(crate) fn claims_of(&self, name: &IssuerName) -> Option<(&Arc<str>, &Arc<str>)> {
         let policy = self.by_iss.values().chain(&self.services).find(|policy| policy.issuer.name == *name)?;
         Some((&policy.tenant_claim, &policy.client_claim))
+    }
+
+    /// The source of an issuer that has a `service`, without computing it for each approval.
+    pub(crate) fn service_source(&self, issuer: &Issuer) -> IssuerSource {
+        let policy = self.services.iter().find(|policy| policy.issuer.name == issuer.name);
+        policy.map_or_else(|| IssuerSource::of(issuer), |policy| policy.source.clone())
     }
 
     /// Whether a token's unverified `iss` is that of one of these issuers.

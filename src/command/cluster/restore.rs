@@ -1,6 +1,7 @@
 //! `quorumgate cluster restore`: creates a new cluster from a backup file.
 
 mod command_line;
+mod credentials;
 mod grants;
 mod tenants;
 mod undone;
@@ -10,10 +11,12 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cluster::backup::{DecodedBackup, RestoreError};
+use cluster::backup::{DecodedBackup, OldData, RestoreError};
+use config::node::NodeFile;
 use gateway_io::os::real;
 use serde::Serialize;
 
+use self::undone::Comparison;
 use super::backup::{BackupSummary, archive};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::input::OverlayArgs;
@@ -33,10 +36,14 @@ pub struct Restore {
     /// Only check that this version can restore the backup, and describe it.
     #[arg(long)]
     inspect: bool,
-    /// A data directory of the old cluster. List the changes to credentials, tenants and grants that the
-    /// restore undoes.
+    /// A data directory of the old cluster. Keep the revocations, deleted credentials and suspensions that it
+    /// has recorded after the backup, and list the changes that the restore undoes. Defaults to the most recent
+    /// one beside or inside the node's data directory.
     #[arg(long, value_name = "DIRECTORY")]
     compare: Option<PathBuf>,
+    /// Restore the backup as it is, so that credentials that were revoked or deleted since work again.
+    #[arg(long)]
+    allow_data_loss: bool,
     /// Restore even if a peer does not report whether it belongs to a cluster.
     #[arg(long)]
     force: bool,
@@ -44,6 +51,8 @@ pub struct Restore {
 
 /// The backups of a directory that an error lists.
 const LISTED_MAX: usize = 50;
+/// The entries of one directory that the search for old data visits.
+const SEARCHED_MAX: usize = 10_000;
 
 #[derive(Debug, thiserror::Error)]
 enum SourceError {
@@ -64,8 +73,8 @@ impl CommandFailure for RestoreError {}
 struct InspectOutput {
     #[serde(flatten)]
     backup: BackupSummary,
-    /// Null without `--compare`.
-    undone: Option<Vec<String>>,
+    #[serde(flatten)]
+    comparison: Comparison,
 }
 
 #[derive(Serialize)]
@@ -73,30 +82,30 @@ struct RestoreOutput {
     cluster_id: String,
     raft_id: u64,
     backup: BackupSummary,
-    /// Null without `--compare`.
-    undone: Option<Vec<String>>,
+    #[serde(flatten)]
+    comparison: Comparison,
 }
 
 impl Restore {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let node = match &self.config {
-            Some(config) if !self.inspect => Some(read_node_file(config, &self.overlays)?),
-            _ => None,
-        };
-        let decoded = read(&self.file)?;
+        let node = self.config.as_ref().map(|config| read_node_file(config, &self.overlays)).transpose()?;
+        let mut decoded = read(&self.file)?;
         let backup = BackupSummary::new(&self.file, decoded.info.clone());
 
-        let undone = match &self.compare {
-            Some(data) => {
-                Some(undone::changes(decoded.state(), &decoded.read_later_state(&real(), data).await?))
+        let comparison = match self.old_data(&decoded, node.as_ref()).await? {
+            Some(old) if self.allow_data_loss => Comparison::new(decoded.state(), None, &old),
+            Some(old) => {
+                let original = decoded.state().clone();
+                decoded.carry_over(&old, node.as_ref())?;
+                Comparison::new(&original, Some(decoded.state()), &old)
             }
-            None => None,
+            None => Comparison::default(),
         };
-        let losses = undone::describe(decoded.state(), undone.as_deref());
+        let losses = comparison.describe(decoded.state());
 
-        let Some(node) = node else {
+        let Some(node) = node.filter(|_| !self.inspect) else {
             let text = format!("The backup is intact.\n{}{losses}", backup.details());
-            print::result(format, &InspectOutput { backup, undone }, &text)?;
+            print::result(format, &InspectOutput { backup, comparison }, &text)?;
             return Ok(ExitCode::SUCCESS);
         };
 
@@ -111,9 +120,34 @@ impl Restore {
             backup.details(),
             node.name,
         );
-        print::result(format, &RestoreOutput { cluster_id, raft_id, backup, undone }, &text)?;
+        print::result(format, &RestoreOutput { cluster_id, raft_id, backup, comparison }, &text)?;
         Ok(ExitCode::SUCCESS)
     }
+
+    async fn old_data(
+        &self,
+        backup: &DecodedBackup,
+        node: Option<&NodeFile>,
+    ) -> Result<Option<OldData>, RestoreError> {
+        match (&self.compare, node) {
+            (Some(data), _) => backup.read_old_data(&real(), data).await.map(Some),
+            (None, Some(node)) if !self.allow_data_loss => {
+                backup.find_old_data(&real(), node, &directories_near(&node.data)).await
+            }
+            (None, _) => Ok(None),
+        }
+    }
+}
+
+/// Where an operator moves the old data: beside the data directory, or into a subdirectory if it is a volume.
+fn directories_near(data: &Path) -> Vec<PathBuf> {
+    let Ok(data) = std::path::absolute(data) else { return Vec::new() };
+    let listings = data.ancestors().take(2).filter_map(|directory| directory.read_dir().ok());
+    let paths = listings.flat_map(|entries| entries.flatten().take(SEARCHED_MAX)).map(|entry| entry.path());
+
+    let mut directories = Vec::from_iter(paths.filter(|path| *path != data && path.is_dir()));
+    directories.sort();
+    directories
 }
 
 fn read(path: &Path) -> Result<DecodedBackup, CommandError> {

@@ -15,7 +15,7 @@ use router::policy::expressions::{
     Attributes, ComputedValues, Evaluation, Programs, RouteExpressions, json_body,
 };
 use serde_json::{Map, Value};
-use state::keyring::TokenFacts;
+use state::keyring::{IssuerSource, TokenFacts};
 
 use super::explanation::Explanation;
 
@@ -133,8 +133,9 @@ impl Sample<'_> {
 
         if let Some(issuer) = issuer {
             let claims = if is_service { joined(&given) } else { typed(&given) };
+            let source = IssuerSource::of(issuer);
             let issuer = issuer.name.clone();
-            let facts = TokenFacts { issuer, tenant: None, subject: None, id: None, issued: None };
+            let facts = TokenFacts { issuer, source, tenant: None, subject: None, id: None, issued: None };
             identity.token = Some(Box::new(facts));
             for (name, values) in &given {
                 let values = values.iter().map(|value| Box::from(value.as_str())).collect();

@@ -9,6 +9,7 @@ mod api_keys;
 mod key_names;
 mod limits;
 mod retention;
+mod revocations;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -32,7 +33,7 @@ const DESCRIBED_MAX: usize = 20;
 
 #[derive(Debug, Default)]
 pub struct Losses {
-    /// Deleted periods and removed or consumed credit. They need `allow_data_loss`.
+    /// Deleted periods, removed or consumed credit, and lost revocations. They need `allow_data_loss`.
     destructive: Vec<String>,
     /// Usage that starts again at 0 under a new name or key, which gives its customers a second allowance. It
     /// needs `allow_data_loss` too, except in a rollback.

@@ -85,6 +85,18 @@ impl Keyring {
         self.api_keys.insert(key);
     }
 
+    /// Remembers the secrets that are revoked in `later`, so that no import revives them after a restore.
+    pub(super) fn carry_over_revoked_secrets(&mut self, later: &Self, index: u64) {
+        let of_keys = later.keys().filter(|key| key.is_revoked()).flat_map(|key| {
+            key.hashes().map(move |hash| (hash, RevokedSecret { tenant: key.tenant.clone(), index }))
+        });
+        let unknown = later.revoked_secrets.all().chain(of_keys).filter(|(hash, _)| !self.is_revoked(hash));
+
+        for (hash, secret) in Vec::from_iter(unknown.take(SECRETS_MAX)) {
+            self.revoked_secrets.add(hash, RevokedSecret { index: secret.index.min(index), ..secret });
+        }
+    }
+
     /// Must precede the deletion of the key.
     pub(super) fn remember_revoked_secrets(&mut self, name: &KeyName, index: u64) {
         let Some(key) = self.key(name).filter(|key| key.is_revoked()).cloned() else { return };

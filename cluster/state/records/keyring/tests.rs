@@ -108,6 +108,7 @@ fn a_missing_or_expired_key_cannot_be_rotated() {
 fn token(issued: Option<u64>) -> TokenFacts {
     TokenFacts {
         issuer: IssuerName::parse("main").expect("a valid name"),
+        source: IssuerSource::default(),
         tenant: TenantId::parse("acme").ok(),
         subject: Some("ann".into()),
         id: Some("7".into()),

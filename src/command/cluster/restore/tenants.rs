@@ -11,6 +11,13 @@ use state::tenants::{TenantRecord, TenantUpdate, Tenants};
 
 use super::command_line::{flags, quote};
 
+/// The suspensions that are only in `after`.
+pub fn new_suspensions(before: &Tenants, after: &Tenants) -> Vec<String> {
+    let is_new = |id: &&TenantId| before.suspension(id).is_none() && after.suspension(id).is_some();
+    let ids = with_status(before, after).into_iter().filter(is_new);
+    ids.map(|id| format!("tenant {id} was suspended")).collect()
+}
+
 pub fn suspensions(before: &Tenants, after: &Tenants) -> Vec<String> {
     let line = |id| match after.suspension(id) {
         Some(suspension) => {

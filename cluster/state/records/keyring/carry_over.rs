@@ -1,0 +1,107 @@
+//! Applies to the keyring of a backup what a later keyring has stopped.
+//!
+//! A credential of the backup gets its latest secret, so that its holder is not locked out. It never gets more
+//! access than it has in the backup.
+
+use std::sync::Arc;
+
+use config::ids::KeyName;
+
+use super::cookie_key::CookieKey;
+use super::operators::Operator;
+use super::{ApiKey, Keyring};
+
+impl Keyring {
+    /// The API keys that `later` no longer has.
+    pub(crate) fn deleted_in(&self, later: &Self) -> Vec<KeyName> {
+        let deleted = self.keys().filter(|key| self.successor_of(key, later).is_none());
+        deleted.map(|key| key.name.clone()).collect()
+    }
+
+    /// The key of the same tenant in `later` that has this key's name, or else its secret. No two keys have
+    /// the same successor, and a revoked key has none but itself.
+    fn successor_of<'l>(&self, key: &ApiKey, later: &'l Self) -> Option<&'l Arc<ApiKey>> {
+        let renamed = || {
+            let (found, _) = later.find(&key.hash)?;
+            (found.hash == key.hash && self.key(&found.name).is_none()).then_some(found)
+        };
+        let successor = later.key(&key.name).or_else(renamed)?;
+        (successor.tenant == key.tenant && (successor.is_revoked() || !key.is_revoked())).then_some(successor)
+    }
+
+    /// Must follow the deletion of [`Self::deleted_in`].
+    ///
+    /// - `binds_revocations`: whether the protocol can store the source of an issuer.
+    pub(crate) fn carry_over(&mut self, later: &Self, index: u64, binds_revocations: bool) {
+        self.carry_over_keys(later);
+        self.carry_over_operators(later);
+        self.carry_over_revoked_secrets(later, index);
+
+        self.revocations.merge(&later.revocations);
+        if !binds_revocations {
+            self.revocations.unbind();
+        }
+        self.cookie_key = CookieKey(later.cookie_key().or(self.cookie_key()));
+        self.changed_at = index;
+    }
+
+    fn carry_over_keys(&mut self, later: &Self) {
+        let backup = self.clone();
+        let mut changed = Vec::new();
+        for key in backup.keys() {
+            let Some(successor) = backup.successor_of(key, later) else { continue };
+            if later.is_paused(&successor.name) {
+                self.paused.set(&key.name, true);
+            }
+            let restricted = restricted(key, successor);
+            if restricted != **key {
+                changed.push(restricted);
+            }
+        }
+
+        // A secret may have moved from one of these keys to another.
+        changed.iter().for_each(|key| self.api_keys.remove(&key.name));
+        changed.into_iter().for_each(|key| self.api_keys.insert(key));
+    }
+
+    fn carry_over_operators(&mut self, later: &Self) {
+        let mut replacements = Vec::new();
+        for operator in self.operators() {
+            let name = &operator.name;
+            let successor = later.operator(name);
+            let scopes = later.allowed_scopes(name);
+            let has_no_new_scope = scopes.iter().all(|scope| self.allowed_scopes(name).contains(scope));
+            if successor.as_ref() == Some(&operator) && scopes == self.allowed_scopes(name) {
+                continue;
+            }
+
+            self.operators.remove(&name.0);
+            if let Some(successor) = successor.filter(|it| has_no_new_scope && is_within(it, &operator)) {
+                replacements.push((successor, scopes));
+            }
+        }
+
+        for (operator, scopes) in replacements {
+            self.operators.insert(Operator::clone(&operator));
+            if !scopes.is_empty() {
+                self.operators.set_scopes(&operator.name, scopes.to_vec());
+            }
+        }
+    }
+}
+
+/// `key` with the secrets of its `successor`, and only the access that both have.
+fn restricted(key: &ApiKey, successor: &ApiKey) -> ApiKey {
+    ApiKey {
+        scopes: key.scopes.iter().filter(|scope| successor.scopes.contains(scope)).cloned().collect(),
+        expires: key.expires.into_iter().chain(successor.expires).min(),
+        hash: successor.hash,
+        replaced: successor.replaced,
+        ..key.clone()
+    }
+}
+
+/// Whether the role and the team of `operator` allow nothing that those of `bound` do not.
+fn is_within(operator: &Operator, bound: &Operator) -> bool {
+    operator.role <= bound.role && (bound.team.is_none() || operator.team == bound.team)
+}
