@@ -41,13 +41,14 @@ use crate::error::{InvalidFile, PlanError};
 pub struct Revision {
     /// The YAML source.
     pub text: String,
-    /// Each quota has the first name that it had in the run; see [`renames`].
+    /// Each quota and plan has the first name that it had in the run; see [`renames`].
     pub document: GatewayConfiguration,
-    /// The configuration with its substitutions, and with the quotas' names as they were written.
+    /// The configuration with its substitutions, and with the names as they were written.
     pub(crate) source: Arc<GatewayConfiguration>,
     /// The configuration without its substitutions.
     pub written: Arc<GatewayConfiguration>,
     pub renames: renames::FirstNames,
+    pub plan_renames: renames::FirstNames<PlanName>,
     pub substitutions: Arc<Substitutions>,
     /// Maps a request to the index of its route.
     table: Arc<Table<usize>>,
@@ -95,6 +96,7 @@ impl Revision {
             source: Arc::new(document.clone()),
             written,
             renames: BTreeMap::new(),
+            plan_renames: BTreeMap::new(),
             substitutions,
             table: Arc::new(Table::with_listeners(&document.listeners, routes)),
             plain: Arc::new(plain_quotas(&document)),

@@ -1,33 +1,66 @@
 //! Follows `renamed_from` through the revisions of a run.
 //!
-//! A rename must change nothing but the name. Invariants therefore see each quota under its first name, and
-//! hold across a rename as if there were none. Only the nodes get the new names.
+//! A rename must change nothing but the name. Invariants therefore see each quota and plan under its first
+//! name, and hold across a rename as if there were none. Only the nodes get the new names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::ids::QuotaName;
+use config::gateway::GatewayConfiguration;
+use config::ids::{PlanName, QuotaName};
 use config::route::QuotaChoice;
 
 use super::{Revision, plain_quotas};
 
-/// The first name of each renamed quota, by a later name.
-pub type FirstNames = BTreeMap<String, QuotaName>;
+/// The first name of each renamed quota or plan, by a later name.
+pub type FirstNames<N = QuotaName> = BTreeMap<String, N>;
 
-/// Gives the quotas of freshly parsed revisions their first names.
+/// Gives the quotas and plans of freshly parsed revisions their first names.
 pub fn follow(revisions: &mut [Revision]) {
-    // Includes the quotas that have kept their names.
-    let mut known = FirstNames::new();
+    let mut quotas = FirstNames::new();
+    let mut plans = FirstNames::new();
     for revision in revisions {
-        for quota in &revision.source.quotas {
-            let names = || quota.renamed_from.iter().chain([&quota.name]);
-            let first = names().find_map(|name| known.get(name.as_str())).unwrap_or(&quota.name).clone();
-            known.extend(names().map(|name| (name.to_string(), first.clone())));
-            if first != quota.name {
-                revision.renames.insert(quota.name.to_string(), first);
-            }
-        }
+        let source = Arc::clone(&revision.source);
+        revision.renames =
+            renamed(source.quotas.iter().map(|it| (&it.name, it.renamed_from.as_ref())), &mut quotas);
+        revision.plan_renames =
+            renamed(source.plans.iter().map(|it| (&it.name, it.renamed_from.as_ref())), &mut plans);
+
         restore_names(revision);
+        restore_plan_names(&mut revision.document, &revision.plan_renames);
+    }
+}
+
+/// The first names of those `items`, each a name and its `renamed_from`, that have another name now.
+///
+/// - `known`: the names in all earlier revisions, including those that were kept. It gets those of `items`.
+fn renamed<'a, N: Clone + PartialEq + ToString + 'a>(
+    items: impl Iterator<Item = (&'a N, Option<&'a N>)>,
+    known: &mut FirstNames<N>,
+) -> FirstNames<N> {
+    let mut renames = FirstNames::new();
+    for (name, previous) in items {
+        let names = || previous.into_iter().chain([name]);
+        let first = names().find_map(|name| known.get(&name.to_string())).unwrap_or(name).clone();
+        known.extend(names().map(|name| (name.to_string(), first.clone())));
+        if first != *name {
+            renames.insert(name.to_string(), first);
+        }
+    }
+    renames
+}
+
+/// Makes `document` a configuration in which no plan was ever renamed.
+pub fn restore_plan_names(document: &mut GatewayConfiguration, renames: &FirstNames<PlanName>) {
+    let first = |name: &PlanName| renames.get(name.as_str()).unwrap_or(name).clone();
+    for plan in &mut document.plans {
+        plan.name = first(&plan.name);
+        plan.renamed_from = None;
+    }
+    document.plans.sort_by(|a, b| a.name.cmp(&b.name));
+
+    for tenant in &mut document.tenants {
+        tenant.plan = tenant.plan.as_ref().map(first);
     }
 }
 
@@ -51,9 +84,20 @@ fn restore_names(revision: &mut Revision) {
     *plain = Arc::new(plain_quotas(document));
 }
 
-/// The renames of all revisions.
+/// The renamed quotas of all revisions.
 pub fn all(revisions: &[Revision]) -> FirstNames {
     revisions.iter().flat_map(|revision| revision.renames.clone()).collect()
+}
+
+/// The renamed plans of all revisions.
+pub fn all_plans(revisions: &[Revision]) -> FirstNames<PlanName> {
+    revisions.iter().flat_map(|revision| revision.plan_renames.clone()).collect()
+}
+
+/// All names that a quota or a plan has during the run.
+pub fn names_of<'a, N: ToString>(renames: &'a FirstNames<N>, first_name: &'a str) -> Vec<&'a str> {
+    let later = renames.iter().filter(|(_, first)| first.to_string() == first_name);
+    std::iter::once(first_name).chain(later.map(|(name, _)| name.as_str())).collect()
 }
 
 #[cfg(test)]
@@ -71,5 +115,11 @@ mod tests {
         let applied = renamed_twice.runnable(&setup.upstreams(), 2, Trial::default());
         let names: Vec<&str> = applied.quotas.iter().map(|quota| quota.name.as_str()).collect();
         assert_eq!(names, ["api-usage", "bundle", "output", "wallet"]);
+
+        let plans = |document: &super::GatewayConfiguration| {
+            Vec::from_iter(document.plans.iter().map(|plan| plan.name.to_string()))
+        };
+        assert_eq!(plans(&renamed_twice.document), plans(&setup.gateway[0].document));
+        assert_eq!(plans(&applied), ["basic", "free", "gold", "team"]);
     }
 }

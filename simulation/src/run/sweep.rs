@@ -371,6 +371,7 @@ pub const COVERAGE: &[&str] = &[
     "voids repeated",
     "voids of a partly spent grant",
     "rows of renamed quotas",
+    "rows of renamed plans",
     "periods whose anchor changed",
     "closed periods checked",
     "periods that began with a scheduled plan",

@@ -9,8 +9,8 @@
 //! umbrella  has metered streams that outlast its period
 //! wayne     subscribes, changes its plan and cancels, each of which closes its period
 //! ```
-//! The second revision renames two quotas and edits two plans. The third renames one again, edits other plans
-//! and changes a billing anchor. The last is a rollback.
+//! The second revision renames two quotas and two plans, and edits two plans. The third renames one of each
+//! again, edits other plans and changes a billing anchor. The last is a rollback.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -139,16 +139,16 @@ struct Pricing {
 #[derive(Clone, Copy)]
 enum PlanEdit {
     None,
-    /// It also raises `free`.
+    /// It also raises `free`, and renames `standard` and `starter`.
     LowerStandard,
-    /// It also raises `starter`.
+    /// It also raises `starter`, and renames that again.
     LowerGold,
 }
 
-/// A quota's name and its `renamed_from`.
+/// The name of a quota or a plan, and its `renamed_from`.
 type Name = (&'static str, Option<&'static str>);
 
-/// The text to append to a quota's settings. Empty if the quota keeps its name.
+/// The text to append to its settings. Empty if it keeps its name.
 fn renamed_from_yaml(old_name: Option<&str>) -> String {
     match old_name {
         Some(name) => format!(", renamed_from: {name}"),
@@ -193,6 +193,14 @@ impl Pricing {
             }
         }
 
+        let [(starter_name, old_starter), (standard_name, old_standard)]: [Name; 2] = match edit {
+            PlanEdit::None => [("starter", None), ("standard", None)],
+            PlanEdit::LowerStandard => [("growth", Some("starter")), ("basic", Some("standard"))],
+            PlanEdit::LowerGold => [("team", Some("growth")), ("basic", None)],
+        };
+        let starter_renamed = renamed_from_yaml(old_starter);
+        let standard_renamed = renamed_from_yaml(old_standard);
+
         let route = "upstream: api, access: {issuers: [dev]}";
         let text = format!(
             "upstreams:
@@ -208,12 +216,12 @@ quotas:
   output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period_yaml}}}
 plans:
   free: {{limits: {{{free}}}}}
-  starter: {{limits: {{{starter}}}}}
-  standard: {{limits: {{{standard}}}}}
+  {starter_name}: {{limits: {{{starter}}}{starter_renamed}}}
+  {standard_name}: {{limits: {{{standard}}}{standard_renamed}}}
   gold: {{limits: {{{gold}}}}}
 tenants:
-  acme: {{plan: standard, billing_anchor: \"{anchor}\"}}
-  globex: {{plan: standard, billing_anchor: \"{anchor}\"}}
+  acme: {{plan: {standard_name}, billing_anchor: \"{anchor}\"}}
+  globex: {{plan: {standard_name}, billing_anchor: \"{anchor}\"}}
   initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, \
       billing_anchor: \"{initech_anchor}\"}}
   umbrella: {{plan: gold, billing_anchor: \"{anchor}\"}}

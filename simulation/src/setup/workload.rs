@@ -16,7 +16,7 @@ pub enum Workload {
     Draws,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
-    /// Soft limits, credit, voids, renamed quotas, billing anchors, scheduled plans and suspensions.
+    /// Soft limits, credit, voids, renames, billing anchors, scheduled plans and suspensions.
     Billing,
     /// Like `Accounts`, always with a language model that has outages and fallbacks.
     Fallbacks,

@@ -126,8 +126,8 @@ fn configurations(arguments: &Arguments) -> Result<Vec<Revision>, PlanError> {
     revisions.iter().zip(["first", "changed"]).map(with_list).collect()
 }
 
-/// As in a cluster, a tenant's record takes the place of its entry in the configuration. Its own limit follows
-/// a renamed quota, and has no effect once the quota is removed.
+/// As in a cluster, a tenant's record takes the place of its entry in the configuration. It follows a renamed
+/// plan. Its own limit follows a renamed quota, and has no effect once the quota is removed.
 fn with_tenants(revision: &Revision, records: &[Tenant]) -> GatewayConfiguration {
     let mut configuration = config::gateway::parse(&revision.text).expect("it was parsed before").value;
     let with_current_names = |record: &Tenant| {
@@ -136,7 +136,11 @@ fn with_tenants(revision: &Revision, records: &[Tenant]) -> GatewayConfiguration
                 record.limits.get(&quota.name).or_else(|| record.limits.get(quota.original_name()))?;
             Some((quota.name.clone(), *limit))
         });
-        Tenant { limits: limits.collect(), ..record.clone() }
+        let plan = record.plan.as_ref().map(|name| match configuration.plan(name) {
+            Some(_) => name.clone(),
+            None => configuration.current_plan_name(name).clone(),
+        });
+        Tenant { plan, limits: limits.collect(), ..record.clone() }
     };
 
     let tenants = configuration.tenants.iter().cloned().chain(records.iter().map(with_current_names));

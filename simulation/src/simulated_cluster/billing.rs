@@ -13,6 +13,7 @@ use super::operator::{Operator, POLL_TIMEOUT, RETRY_INTERVAL};
 use crate::faults::TenantChange;
 use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{HostNumber, OPERATOR};
+use crate::revision::renames;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CURRENT_USAGE_INTERVAL: Duration = Duration::from_millis(1_500);
@@ -118,8 +119,7 @@ impl Operator {
 
     /// All names that a quota has during the run.
     pub(super) fn names_of<'a>(&'a self, quota: &'a str) -> Vec<&'a str> {
-        let later = self.renames.iter().filter(|(_, first)| first.as_str() == quota);
-        std::iter::once(quota).chain(later.map(|(name, _)| name.as_str())).collect()
+        renames::names_of(&self.renames, quota)
     }
 
     /// Records every row of the previous period that is pending, new or changed, until the audit is due.
@@ -191,6 +191,14 @@ impl Operator {
         if let Some(first) = self.renames.get(&row.quota) {
             self.recorder.count("rows of renamed quotas", 1);
             row.quota = first.to_string();
+        }
+
+        let earlier = row.earlier_terms.iter_mut().map(|terms| &mut terms.plan);
+        for plan in earlier.chain([&mut row.plan]).flatten() {
+            if let Some(first) = self.plan_renames.get(plan) {
+                self.recorder.count("rows of renamed plans", 1);
+                *plan = first.to_string();
+            }
         }
         row
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ::config::ids::PlanName;
 use api::cluster::{
     self, Health, InitQuery, LeaveRequest, OperationStarted, Readiness, ReplaceRequest, Status,
 };
@@ -76,6 +77,9 @@ pub struct Operator {
     /// The tenants whose records belong to the plan's `tenant` faults.
     pub changed_tenants: BTreeSet<String>,
     pub renames: Arc<FirstNames>,
+    pub plan_renames: Arc<FirstNames<PlanName>>,
+    /// Whether the cluster starts on the previous protocol.
+    has_upgrades: bool,
     /// The wiped node that started last.
     pub wiped: watch::Sender<Option<HostNumber>>,
     /// The number of trials started.
@@ -198,6 +202,8 @@ impl Operator {
             billing_orders: Arc::default(),
             changed_tenants: plan.changed_tenants(),
             renames: Arc::new(renames::all(&setup.gateway)),
+            plan_renames: Arc::new(renames::all_plans(&setup.gateway)),
+            has_upgrades: plan.has_upgrades(),
             wiped: watch::Sender::default(),
             trials: Arc::default(),
             formed: Arc::default(),
@@ -359,6 +365,10 @@ impl Operator {
         trial: Trial,
     ) -> ConfigApplied {
         let mut document = self.setup.gateway[revision].runnable(&self.setup.upstreams(), revision, trial);
+        // The cluster rejects the rename of a plan until its protocol switch, which may never come.
+        if self.has_upgrades {
+            renames::restore_plan_names(&mut document, &self.plan_renames);
+        }
         let contracts = contracts::replace(&mut document, &format!("{revision}.{}", trial.number));
         let source = ConfigSource { document, text: None, contracts: contracts.into_iter().collect() };
         // A revision may remove the contract of an earlier one.

@@ -1,6 +1,7 @@
 //! The operator's changes of tenants.
 
 use api::tenants::{self, ClosePeriod, DryRunQuery, TenantPatch, TenantSuspension, TenantUpdateQuery};
+use api::{Call, Payload};
 use config::ids::PlanName;
 
 use super::billing::REPEAT_AFTER;
@@ -9,6 +10,7 @@ use super::operator::{Operator, RETRY_INTERVAL};
 use crate::faults::TenantChange;
 use crate::history::event::Event;
 use crate::machine::addresses::HostNumber;
+use crate::revision::renames;
 
 const ATTEMPTS: usize = 15;
 
@@ -45,18 +47,37 @@ impl Operator {
         tenant: &str,
         plan: Option<&PlanName>,
     ) -> Result<(), AdminError> {
-        let set =
-            plan.map(|plan| TenantPatch { plan: Some(Some(plan.to_string())), ..TenantPatch::default() });
-        let request = ClosePeriod { id: Some(format!("event-{id}")), quotas: Vec::new(), set };
-        let response = self
-            .send(node, &tenants::CLOSE_PERIOD.with(&DryRunQuery::default(), &request).path(tenant))
-            .await?;
+        let call = |plan: Option<&str>| {
+            let set =
+                plan.map(|plan| TenantPatch { plan: Some(Some(plan.to_owned())), ..TenantPatch::default() });
+            let request = ClosePeriod { id: Some(format!("event-{id}")), quotas: Vec::new(), set };
+            tenants::CLOSE_PERIOD.with(&DryRunQuery::default(), &request).path(tenant)
+        };
+        let response = self.send_with_plan(node, plan, call).await?;
 
         for closed in response.closed {
             let quota = self.renames.get(&closed.quota).map_or(closed.quota, ToString::to_string);
             self.recorder.record(Event::PeriodClosed { id, quota, end: closed.period_end });
         }
         Ok(())
+    }
+
+    /// Tries each name that `plan` has during the run, until the node knows one.
+    async fn send_with_plan<R: Payload>(
+        &self,
+        node: HostNumber,
+        plan: Option<&PlanName>,
+        call: impl Fn(Option<&str>) -> Call<R>,
+    ) -> Result<R, AdminError> {
+        let Some(plan) = plan else { return self.send(node, &call(None)).await };
+
+        for name in &renames::names_of(&self.plan_renames, plan.as_str())[1..] {
+            match self.send(node, &call(Some(name))).await {
+                Err(error) if error.status() == Some(422) => {}
+                result => return result,
+            }
+        }
+        self.send(node, &call(Some(plan.as_str()))).await
     }
 
     async fn send_change(
@@ -69,6 +90,7 @@ impl Operator {
     ) -> Result<(), AdminError> {
         // Some changes have an operation of their own. The others patch the tenant's record.
         let mut patch = TenantPatch::default();
+        let mut new_plan = None;
         match change {
             TenantChange::ClosePeriod(plan) => {
                 return self.close_period(node, id, tenant, plan.as_ref()).await;
@@ -84,9 +106,7 @@ impl Operator {
                 return self.send(node, &tenants::UNSCHEDULE_TENANT.call().path(tenant)).await.map(drop);
             }
 
-            TenantChange::Plan(plan) | TenantChange::Schedule(plan) => {
-                patch.plan = Some(Some(plan.to_string()))
-            }
+            TenantChange::Plan(plan) | TenantChange::Schedule(plan) => new_plan = Some(plan),
             TenantChange::Anchor(anchor) => patch.billing_anchor = Some(Some(anchor.to_string())),
             TenantChange::Limit(quota, amount) => {
                 let names = self.names_of(quota.as_str());
@@ -97,8 +117,11 @@ impl Operator {
         }
 
         let at = if matches!(change, TenantChange::Schedule(_)) { Some("period-end".into()) } else { None };
-        let call =
-            tenants::UPDATE_TENANT.with(&TenantUpdateQuery { at, ..TenantUpdateQuery::default() }, &patch);
-        self.send(node, &call.path(tenant)).await.map(drop)
+        let query = TenantUpdateQuery { at, ..TenantUpdateQuery::default() };
+        let call = |plan: Option<&str>| {
+            let patch = TenantPatch { plan: plan.map(|plan| Some(plan.to_owned())), ..patch.clone() };
+            tenants::UPDATE_TENANT.with(&query, &patch).path(tenant)
+        };
+        self.send_with_plan(node, new_plan, call).await.map(drop)
     }
 }

@@ -112,7 +112,8 @@ impl<'r> Policy<'r> {
         let old_access = first_route.and_then(|it| it.access.credentials());
         let credentials = credential_change(old_access, route.access.credentials());
         let changed_plan = configuration.plans.iter().find(|plan| {
-            first.written.plan(&plan.name).is_some_and(|old| differ_on_route([old, plan], route, &charges))
+            let old = first.written.plan(&plan.name).or_else(|| first.written.plan(plan.original_name()));
+            old.is_some_and(|old| differ_on_route([old, plan], route, &charges))
         });
         Self { route, credentials, rules: rules.collect(), charges, changed_plan }
     }

@@ -487,6 +487,18 @@ fn a_changed_plan_is_evaluated_only_for_tenants_whose_plan_is_known() {
 }
 
 #[test]
+fn a_tenant_follows_a_renamed_plan() {
+    let shop = shop("rate: {key: tenant, limit: 10/h}", "quotas: [rate]");
+    let before = format!("{shop}plans: {{gold: {{limits: {{rate: 600/min}}}}}}");
+    let after = before.replace("gold: {", "business: {renamed_from: gold, ");
+    let options = [("traffic", &*noon()), ("tenants", "tenants: {globex: {plan: gold}}")];
+
+    let experiment = prepare_files(&[&before, &after], &options);
+
+    assert_eq!(experiment.whole_log.expect("it has a log").newly_rejected, 0);
+}
+
+#[test]
 fn the_own_limit_of_a_tenant_follows_a_renamed_quota() {
     let before = shop("rate: {key: tenant, limit: 5/min}", "quotas: [rate]");
     let options = [("traffic", &*noon()), ("tenants", "tenants: {globex: {limits: {rate: 600/min}}}")];
