@@ -20,6 +20,7 @@
 //! | `reports`, `constraint` | booking and leasing; when an account is nearly used up |
 //! | `overdraft`, `losses` | the request that may exceed a limit; which losses count against it |
 //! | `local_usage` | booking what was admitted without a quorum |
+//! | `keyed_reports` | booking a report to the quota service together with its idempotency key |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
 //! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
@@ -52,6 +53,7 @@ mod grants;
 pub(crate) mod history;
 pub(crate) mod holders;
 mod ids;
+mod keyed_reports;
 mod label;
 mod local_usage;
 mod losses;
@@ -103,6 +105,7 @@ use self::history::HistorySweep;
 pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
 pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
+pub use self::keyed_reports::KeyedReport;
 pub use self::label::{Label, LabelParts};
 use self::local_usage::BookedJournals;
 pub use self::local_usage::LocalReport;
@@ -121,6 +124,7 @@ use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
 pub use self::usage::UsageRow;
 use super::State;
 use super::digest::Digester;
+use super::idempotency::IdempotencyStatus;
 use super::ids::{ClusterTime, Key, LimitId, RaftId};
 use super::records::{EntryContext, Parts, Record};
 use super::secret::SecretKey;
@@ -217,6 +221,7 @@ impl Accounts {
                 .collect(),
             // The usage of a final period joins the current one.
             AccountCommand::LocalReport(report) => report.items.iter().filter_map(item_label).collect(),
+            AccountCommand::KeyedReport(report) => report.items.iter().filter_map(item_label).collect(),
             AccountCommand::Adjust(adjustment) => vec![&adjustment.label],
             AccountCommand::Void(quota, id) => {
                 let receipt = self.receipts.get(AdjustmentId::of(*quota, id));
@@ -386,6 +391,10 @@ impl Record for Accounts {
             AccountCommand::MarkDelivered(marks) => marks.iter().for_each(|mark| self.mark_delivered(mark)),
             AccountCommand::Void(quota, id) => return AccountOutcome::Adjusted(self.void(*quota, id)),
             AccountCommand::Recall(id) => self.recall(*id),
+            AccountCommand::KeyedReport(report) => {
+                self.book_keyed_report(report, entry.secret);
+                return AccountOutcome::Reported(IdempotencyStatus::Claimed);
+            }
         }
         AccountOutcome::None
     }
@@ -428,6 +437,9 @@ impl Record for Accounts {
 fn outcome_without_quotas(command: &AccountCommand) -> AccountOutcome {
     if command.is_adjustment() {
         AccountOutcome::Adjusted(Err(AdjustError::UnknownQuota))
+    } else if matches!(command, AccountCommand::KeyedReport(_)) {
+        // It names only rate limits.
+        AccountOutcome::Reported(IdempotencyStatus::Claimed)
     } else {
         AccountOutcome::None
     }
@@ -453,20 +465,17 @@ impl State {
 
     /// Applies the account commands of one log entry, and returns one outcome per command.
     pub(super) fn change_accounts(&mut self, index: u64, change: &AccountsChange) -> Vec<AccountOutcome> {
+        let skipped: Vec<_> = change.commands.iter().map(|command| self.screen_command(command)).collect();
+        let commands = change.commands.iter().zip(skipped);
+
         // Version 0 means that no quota has ever needed accounts.
         if self.accounts().version == 0 {
-            return change.commands.iter().map(outcome_without_quotas).collect();
+            return commands
+                .map(|(command, skipped)| skipped.unwrap_or_else(|| outcome_without_quotas(command)))
+                .collect();
         }
 
-        // Commands from removed nodes are ignored. Membership is read before `accounts_mut` borrows the
-        // state.
-        let is_accepted = |command: &AccountCommand| match command.node() {
-            Some(node) => self.members.get(node).is_some(),
-            None => true,
-        };
-        let accepted: Vec<bool> = change.commands.iter().map(is_accepted).collect();
         let entry = self.entry_context(index);
-
         let accounts = self.accounts_mut();
         accounts.now = entry.now;
         let is_new_minute = match change.calendar {
@@ -483,9 +492,8 @@ impl State {
         }
 
         let mut outcomes = Vec::with_capacity(change.commands.len());
-        for (command, is_accepted) in change.commands.iter().zip(accepted) {
-            let outcome = if is_accepted { accounts.apply(command, entry) } else { AccountOutcome::None };
-            outcomes.push(outcome);
+        for (command, skipped) in commands {
+            outcomes.push(skipped.unwrap_or_else(|| accounts.apply(command, entry)));
         }
 
         // Reports and a new minute can both settle a period.
@@ -511,6 +519,17 @@ impl State {
             accounts.prune_timelines();
         }
         outcomes
+    }
+
+    /// Checks a command against the rest of the state, and stores its idempotency key. Returns the outcome of
+    /// a command that the accounts must skip, because it is a repeat or comes from a removed node.
+    fn screen_command(&mut self, command: &AccountCommand) -> Option<AccountOutcome> {
+        if command.node().is_some_and(|node| self.members.get(node).is_none()) {
+            return Some(AccountOutcome::None);
+        }
+
+        let AccountCommand::KeyedReport(report) = command else { return None };
+        self.record_report_key(report).map(AccountOutcome::Reported)
     }
 
     /// Applies a stopped node's report outside the log, after advancing the calendar to `minute`. It settles

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use config::ids::ContractName;
 
-use super::accounts::{AccountOutcome, AccountsChange, CalendarChange};
+use super::accounts::{AccountCommand, AccountOutcome, AccountsChange, CalendarChange};
 use super::draws::DrawsChange;
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
@@ -104,8 +104,8 @@ impl Command {
             // A node that does not support the new protocol must stop at this entry.
             Self::SetProtocol(protocol) => PROTOCOL_MIN.max(*protocol),
             Self::Idempotency(change) => change.protocol(),
-            Self::Stamped(_)
-            | Self::Bootstrap { .. }
+            Self::Stamped(stamped) => stamped.protocol(),
+            Self::Bootstrap { .. }
             | Self::Admit(_)
             | Self::BeginMemberChange(_)
             | Self::FinishMemberChange { .. }
@@ -154,6 +154,11 @@ impl Stamped {
             Some(None) => "usage",
             None => "rate-limits",
         }
+    }
+
+    fn protocol(&self) -> u16 {
+        let commands = self.accounts.iter().flat_map(|change| &change.commands);
+        commands.map(AccountCommand::protocol).fold(PROTOCOL_MIN, u16::max)
     }
 
     pub fn has_shares(&self) -> bool {

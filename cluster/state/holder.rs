@@ -25,6 +25,7 @@
 //! | `prefetch` | measures the demand of a key, and decides how much to lease ahead of it |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
+//! | `flush` | reports usage at once, for a caller that waits until it is booked |
 //! | `outbox` | the pending reports, and when they are resent |
 //! | `local_share`, `journal` | admission without a quorum; its record on disk, and its booking |
 //! | `last_reports` | what a process that stops without a quorum leaves to the next one |
@@ -36,6 +37,7 @@ mod cell;
 mod cells;
 mod exhaustion;
 mod fast_path;
+mod flush;
 mod journal;
 mod last_reports;
 mod local_share;
@@ -64,6 +66,7 @@ use self::cells::Cells;
 pub use self::exhaustion::exhausted_usage;
 use self::fast_path::Lender;
 pub use self::fast_path::{FastDecision, FastPath};
+pub use self::flush::{Flush, FlushState, UsageLocation};
 use self::journal::Journal;
 pub use self::journal::{JournalRecord, JournalWrite};
 use self::last_reports::Checkpoint;

@@ -60,6 +60,8 @@ pub enum IdempotencyConflict {
     ResponseNotStored,
     #[error("the cluster could not check the Idempotency-Key in time, so the request was not sent")]
     Undecided,
+    #[error("the cluster has not confirmed the report in time; repeat it with the same Idempotency-Key")]
+    ReportUndecided,
     #[error("the caller's share of the idempotency store is used up, so the request was not sent")]
     TooManyKeys,
 }
@@ -378,7 +380,9 @@ impl Rejection {
             Self::Idempotency(IdempotencyConflict::KeyReused) => ProblemType::IdempotencyKeyReused,
             Self::Idempotency(IdempotencyConflict::OutcomeUnknown) => ProblemType::OutcomeUnknown,
             Self::Idempotency(IdempotencyConflict::ResponseNotStored) => ProblemType::ResponseNotStored,
-            Self::Idempotency(IdempotencyConflict::Undecided) => ProblemType::IdempotencyUndecided,
+            Self::Idempotency(IdempotencyConflict::Undecided | IdempotencyConflict::ReportUndecided) => {
+                ProblemType::IdempotencyUndecided
+            }
             Self::Idempotency(IdempotencyConflict::TooManyKeys) => ProblemType::TooManyIdempotencyKeys,
             Self::Fallback { why, .. } => why.problem_type(),
             Self::Internal { .. } => ProblemType::Internal,

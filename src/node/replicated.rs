@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use cluster::replica::Replica;
-use state::accounts::{AccountCommand, Accounts};
+use state::accounts::{AccountCommand, Accounts, ReportItem};
 use state::draws::{DrawReport, ReportPace};
-use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::idempotency::{CompletedCall, IdempotencyChange, IdempotencyStatus};
 use state::ids::{RaftId, SessionId};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse};
 use state::outage::Outage;
@@ -94,6 +94,19 @@ impl ProposeIdempotency for ReplicatedStore {
         Box::pin(async move {
             let _permit = capacity.proposal_permit(&owner).await?;
             replica.change_idempotency(change).await
+        })
+    }
+
+    fn commit_report(
+        &self,
+        call: CompletedCall,
+        costs: Vec<ReportItem>,
+    ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>> {
+        let replica = self.replica.clone();
+        let capacity = self.capacity.clone();
+        Box::pin(async move {
+            let _permit = capacity.proposal_permit(&call.origin.owner).await?;
+            replica.commit_keyed_report(call, costs).await
         })
     }
 }

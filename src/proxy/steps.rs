@@ -38,7 +38,8 @@ use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::ForwardAuthClient;
 use router::policy::ip_restriction;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
-use state::idempotency::{IdempotencyChange, IdempotencyStatus};
+use state::accounts::ReportItem;
+use state::idempotency::{CompletedCall, IdempotencyChange, IdempotencyStatus};
 use state::proposal::ProposeError;
 use state::view::View;
 use tokio::sync::watch;
@@ -87,6 +88,14 @@ pub trait ProposeIdempotency: Send + Sync {
         &self,
         owner: &Owner,
         change: IdempotencyChange,
+    ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>>;
+
+    /// Stores a report to the quota service and books its costs, both or neither.
+    /// [`IdempotencyStatus::Claimed`] means that this attempt has done so.
+    fn commit_report(
+        &self,
+        call: CompletedCall,
+        costs: Vec<ReportItem>,
     ) -> BoxFuture<'static, Result<IdempotencyStatus, ProposeError>>;
 }
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use state::accounts::{
     AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment, Delivered,
+    KeyedReport, ReportItem,
 };
 use state::calendar::VoterClocks;
+use state::idempotency::{CompletedCall, IdempotencyStatus};
 use state::ids::LimitId;
 use state::lease::LeaseError;
 use tokio::sync::{oneshot, watch};
@@ -50,6 +52,24 @@ impl Replica {
         self.send(move |reply| Request::AccountCommand(command, reply))
     }
 
+    /// Books the costs of a report to the quota service and stores its key, unless the key has a record.
+    /// Returns when this node has applied that. The cluster must support [`AccountCommand::KeyedReport`].
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. It is safe to repeat the report with the same key.
+    pub async fn commit_keyed_report(
+        &self,
+        call: CompletedCall,
+        items: Vec<ReportItem>,
+    ) -> Result<IdempotencyStatus, ProposeError> {
+        let node = self.view().raft_id.ok_or(ProposeError::NoLeader)?;
+        let command = AccountCommand::KeyedReport(Box::new(KeyedReport { node, call, items }));
+        match self.propose_accounts(Proposal::Command(command)).await?.outcome {
+            AccountOutcome::Reported(status) => Ok(status),
+            AccountOutcome::None | AccountOutcome::Adjusted(_) => Err(ProposeError::Unknown),
+        }
+    }
+
     /// Grants an amount, or resets an account. Returns when every member has applied it, or lists those that
     /// have not.
     ///
@@ -81,7 +101,7 @@ impl Replica {
             AccountOutcome::Adjusted(result) => {
                 Ok(AdjustResponse { result, unconfirmed: committed.unconfirmed })
             }
-            AccountOutcome::None => Err(ProposeError::Unknown),
+            AccountOutcome::None | AccountOutcome::Reported(_) => Err(ProposeError::Unknown),
         }
     }
 

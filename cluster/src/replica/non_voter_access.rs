@@ -57,7 +57,10 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         kind::ACCOUNTS => {
             matches!(
                 codec::decode(payload)?,
-                AccountCommand::Register(_) | AccountCommand::Report(_) | AccountCommand::LocalReport(_)
+                AccountCommand::Register(_)
+                    | AccountCommand::Report(_)
+                    | AccountCommand::LocalReport(_)
+                    | AccountCommand::KeyedReport(_)
             )
         }
         kind::KEYRING => matches!(codec::decode(payload)?, KeyringChange::Used(_)),

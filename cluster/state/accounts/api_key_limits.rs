@@ -67,9 +67,12 @@ impl State {
         }
 
         for command in commands {
-            if let AccountCommand::Report(report) = command {
-                report.items.iter().for_each(|item| self.backfill_reported_key(item));
-            }
+            let items = match command {
+                AccountCommand::Report(report) => &report.items,
+                AccountCommand::KeyedReport(report) => &report.items,
+                _ => continue,
+            };
+            items.iter().for_each(|item| self.backfill_reported_key(item));
         }
     }
 

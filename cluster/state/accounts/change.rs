@@ -3,13 +3,17 @@
 
 use std::sync::Arc;
 
+use config::protocol::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, HolderId, Minute};
+use super::keyed_reports::KeyedReport;
 use super::label::Label;
 use super::local_usage::LocalReport;
 use super::models::ModelUsage;
 use super::notices::Delivered;
+use crate::PROTOCOL_MIN;
+use crate::idempotency::IdempotencyStatus;
 use crate::ids::{Key, LimitId, RaftId};
 
 /// The part of a log entry that concerns accounts. The calendar changes first.
@@ -46,11 +50,17 @@ pub enum AccountCommand {
     LocalReport(LocalReport),
     /// Makes the holders return their prefetch of the account, so that a void can remove it.
     Recall(AccountId),
+    KeyedReport(Box<KeyedReport>),
 }
 
 impl AccountCommand {
     /// Maximum number of accounts per command.
     pub const ITEMS_MAX: usize = 512;
+
+    /// The protocol that a node must support in order to apply this command.
+    pub fn protocol(&self) -> u16 {
+        if matches!(self, Self::KeyedReport(_)) { Feature::KeyedReports.since() } else { PROTOCOL_MIN }
+    }
 
     /// The only node that may send this command, if it belongs to one.
     pub fn node(&self) -> Option<RaftId> {
@@ -58,6 +68,7 @@ impl AccountCommand {
             Self::Register(registration) => Some(registration.node),
             Self::Report(report) => Some(report.node),
             Self::LocalReport(report) => Some(report.node),
+            Self::KeyedReport(report) => Some(report.node),
             Self::Adjust(_)
             | Self::MarkNotified(_)
             | Self::MarkDelivered(_)
@@ -77,6 +88,7 @@ impl AccountCommand {
             Self::Register(_) => 0,
             Self::Report(report) => report.items.len(),
             Self::LocalReport(report) => report.items.len(),
+            Self::KeyedReport(report) => report.items.len(),
             Self::Adjust(_) | Self::Void(..) | Self::Recall(_) => 1,
             Self::MarkDelivered(marks) => marks.len(),
             Self::MarkNotified(marks) => marks.len(),
@@ -94,6 +106,10 @@ impl AccountCommand {
             Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
             Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
                 items.iter().all(ReportItem::is_within_limits)
+            }
+            Self::KeyedReport(report) => {
+                report.items.iter().all(ReportItem::is_within_limits)
+                    && report.response_bytes() <= KeyedReport::RESPONSE_BYTES_MAX
             }
             Self::Adjust(adjustment) => {
                 adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
@@ -233,6 +249,8 @@ pub enum AdjustmentKind {
 pub enum AccountOutcome {
     None,
     Adjusted(Result<Adjusted, AdjustError>),
+    /// Of a [`KeyedReport`]. [`IdempotencyStatus::Claimed`] means that this attempt is the one that is billed.
+    Reported(IdempotencyStatus),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::ids::{NodeName, TenantId};
+use config::ids::{NodeName, RouteName, TenantId};
 use config::quota::Quota;
+use world::capacity::Owner;
 
 use super::*;
 use crate::PROTOCOL_MAX;
 use crate::command::{Command, ConfigChange, Member, Outcome, Stamped, StampedOutcome};
+use crate::idempotency::{CompletedCall, IdempotencyKey, Origin, StoredResponse};
 use crate::ids::{Key, LimitId};
 use crate::key::{KeyValues, key};
 use crate::secret::SecretKey;
@@ -113,8 +115,31 @@ impl Ledger {
             Adjustment { id: id.into(), key: self.key(quota, tenant), label: Label::of_tenant(tenant), kind };
         match self.commit(None, vec![AccountCommand::Adjust(adjustment)]).remove(0) {
             AccountOutcome::Adjusted(result) => result,
-            AccountOutcome::None => panic!("an adjustment has a result"),
+            other => panic!("an adjustment has the result {other:?}"),
         }
+    }
+
+    /// The first node's attempt to report a cost in the quota `q`, under the idempotency key `job`.
+    pub fn keyed_report(&self, job: &str, attempt: u128, tenant: &str, used: u64) -> AccountCommand {
+        let mut key = [0; 32];
+        key[..job.len()].copy_from_slice(job.as_bytes());
+        let mut payload = [0; 32];
+        payload[..8].copy_from_slice(&used.to_le_bytes());
+
+        let route = RouteName::parse("quota-service").expect("a valid name");
+        let owner = Owner::Tenant(TenantId::parse(tenant).expect("a valid ID"));
+        let call = CompletedCall {
+            key: IdempotencyKey(key),
+            payload,
+            attempt,
+            keep_ns: 1,
+            origin: Origin { route, owner },
+            response: StoredResponse { status: 200, headers: Vec::new(), body: None },
+        };
+
+        let label = Some(Label::of_tenant(tenant));
+        let items = vec![ReportItem { used, label, ..ReportItem::empty(self.row("q", tenant).id) }];
+        AccountCommand::KeyedReport(Box::new(KeyedReport { node: self.nodes[0], call, items }))
     }
 
     /// Closes the tenant's period in one quota.

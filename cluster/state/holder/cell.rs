@@ -81,6 +81,8 @@ pub(super) struct Cell {
     pub in_flight: Option<Unbooked>,
     /// The sequence number of the last report that included the cell.
     pub report_seq: u64,
+    /// The same for the reports that have been applied.
+    pub booked_seq: u64,
     pub urgency: Urgency,
     /// The total of all waiting requests that charge this account, even if they wait for another one.
     pub wanted: u64,
@@ -180,10 +182,10 @@ impl Cell {
             && self.reported_queue.is_none()
     }
 
-    /// The cell's state for a model checker, without the sequence number, which would keep equivalent states
+    /// The cell's state for a model checker, without the sequence numbers, which would keep equivalent states
     /// from merging.
     #[cfg(test)]
     pub fn model_state(&self) -> String {
-        format!("{:?}", Self { report_seq: 0, ..self.clone() })
+        format!("{:?}", Self { report_seq: 0, booked_seq: 0, ..self.clone() })
     }
 }

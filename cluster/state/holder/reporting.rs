@@ -394,6 +394,7 @@ impl Holder {
             let leased = self.accounts.lease(item.account, report.holder);
             self.cells.update(item.account, |cell, queue| {
                 queue.release(item.account, cell);
+                cell.booked_seq = report.seq;
                 take_lease(now, cell, item, leased);
 
                 // The label is needed only to open the account, which can happen repeatedly for slots.

@@ -4,6 +4,7 @@ use super::Holder;
 use super::cell::{Cell, Urgency};
 use super::last_reports::Checkpoint;
 use super::request::{Funding, Settlement, Ticket};
+use crate::accounts::ReportItem;
 
 impl Holder {
     /// Ends a reservation, and books its cost to the period that admitted it. Call [`Holder::serve`]
@@ -29,6 +30,11 @@ impl Holder {
         if ticket.funding != Funding::Uncounted && ticket.generation == self.generation {
             self.settle_in_cell(&ticket, cost, was_admitted);
         }
+    }
+
+    /// Counts a cost that the ledger has booked without this holder.
+    pub fn count_booked(&mut self, item: &ReportItem) {
+        self.counters.entry(item.account.key.limit).or_default().count_admitted(1, item.used);
     }
 
     fn count_settlement(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {

@@ -1,8 +1,8 @@
 //! The leader's queue of account commands, and of changes to the calendar.
 //!
 //! The state machine decides what a report is granted, so the leader only batches commands. Holders and
-//! operators have separate bounds, and each member has its own bound for its holder, so neither a flood of
-//! grants nor one node can delay the reports of others.
+//! operators have separate bounds, and each member has its own bounds for its holder and for keyed reports, so
+//! neither a flood of grants nor one node can crowd out the reports of others.
 
 use std::collections::VecDeque;
 
@@ -18,8 +18,12 @@ use crate::pipeline::IN_FLIGHT_MAX;
 const HOLDER_COMMANDS_MAX: usize = IN_FLIGHT_MAX + 4;
 /// The items in those commands.
 const HOLDER_ITEMS_MAX: usize = 4 * AccountCommand::ITEMS_MAX;
-/// Queued commands that belong to no holder.
+/// Queued keyed reports per member: twice as many as it has in flight, for those of its predecessor.
+const KEYED_REPORTS_MAX: usize = 128;
+/// Queued commands that belong to no node.
 const OTHER_COMMANDS_MAX: usize = 128;
+/// This much of a stored response takes the room of one item in an entry. A label can have as much.
+const RESPONSE_BYTES_PER_ITEM: usize = 2 << 10;
 
 /// A change of the accounts that waits for an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +66,19 @@ fn must_precede(first: &AccountCommand, second: &AccountCommand) -> bool {
     (first.node, first.holder) == (second.node, second.holder) && first.seq < second.seq
 }
 
+fn is_keyed_report(command: &AccountCommand) -> bool {
+    matches!(command, AccountCommand::KeyedReport(_))
+}
+
+/// The room that a command takes in an entry, in items. A command without items counts as one.
+fn entry_items(command: &AccountCommand) -> usize {
+    let for_response = match command {
+        AccountCommand::KeyedReport(report) => report.response_bytes() / RESPONSE_BYTES_PER_ITEM,
+        _ => 0,
+    };
+    command.items().max(1) + for_response
+}
+
 impl AccountQueue {
     /// Returns an immediate reply to this ticket if there is no room, or to an earlier attempt that it
     /// replaces.
@@ -96,10 +113,15 @@ impl AccountQueue {
     /// Whether the sender of `command` stays within its bounds. Commands without a node share one bound.
     fn has_room(&self, command: &AccountCommand) -> bool {
         let node = command.node();
+        let is_keyed = is_keyed_report(command);
+        let queued = self.commands.iter().map(|(_, queued)| queued);
         let same_sender =
-            self.commands.iter().map(|(_, queued)| queued).filter(|queued| queued.node() == node);
+            queued.filter(|queued| queued.node() == node && is_keyed_report(queued) == is_keyed);
         if node.is_none() {
             return same_sender.count() < OTHER_COMMANDS_MAX;
+        }
+        if is_keyed {
+            return same_sender.count() < KEYED_REPORTS_MAX;
         }
 
         let queued_items: usize = same_sender.clone().map(AccountCommand::items).sum();
@@ -176,11 +198,11 @@ impl AccountQueue {
         (Some(AccountsChange { calendar, commands }), pending)
     }
 
-    /// How many of the oldest commands fit into one entry. A command without items counts as one item.
+    /// How many of the oldest commands fit into one entry.
     fn commands_in_next_entry(&self) -> usize {
         let mut items = 0;
         for (index, (_, command)) in self.commands.iter().enumerate() {
-            items += command.items().max(1);
+            items += entry_items(command);
             if index > 0 && !SizeBound::EntryAccountItems.fits(items, AccountCommand::ITEMS_MAX) {
                 return index;
             }
@@ -212,6 +234,7 @@ impl PendingAccounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::accounts::fixture::Ledger;
     use crate::accounts::{AccountId, HolderId, PeriodId, Report, ReportItem};
     use crate::ids::{Key, LimitId, RaftId};
 
@@ -277,6 +300,18 @@ mod tests {
         assert_eq!(queue.push(Ticket(2002), AccountRequest::SetBack(5)), None);
         // and every queued ticket gets a reply when leadership is lost
         assert_eq!(queue.end().count(), marks + reports + 2);
+    }
+
+    #[test]
+    fn keyed_reports_share_an_entry_and_leave_room_for_their_nodes_holder() {
+        let ledger = Ledger::new(1, "q: {key: tenant, limit: 1, period: month}");
+        let keyed = |n: u64| AccountRequest::Command(ledger.keyed_report("job", n.into(), "acme", 1));
+        let mut queue = AccountQueue::default();
+
+        let queued = (0..1000).filter(|n| queue.push(Ticket(*n), keyed(*n)).is_none()).count();
+        assert_eq!(queued, KEYED_REPORTS_MAX);
+        assert_eq!(queue.push(Ticket(1000), report(ledger.nodes[0].0, 1, 1)), None);
+        assert_eq!(queue.take().1.commands.len(), queued + 1);
     }
 
     #[test]

@@ -8,7 +8,8 @@
 //! Purge     deletes stored responses, at an operator's request
 //! ```
 //! If nothing follows a `Begin` in time, the upstream may or may not have processed the request, and it is
-//! not sent again.
+//! not sent again. A report to the quota service has no such state: its whole effect is a change of the
+//! accounts, so the entry that makes that change also stores its [`CompletedCall`].
 //!
 //! A record is never evicted before it expires, because its request could then run twice. Instead, the store
 //! rejects new keys: those of an owner that has used up its share ([`world::capacity`]), or all of them when
@@ -180,6 +181,27 @@ pub struct StoredResponse {
     pub body: Option<Blob>,
 }
 
+impl StoredResponse {
+    pub(crate) fn bytes(&self) -> usize {
+        let headers: usize = self.headers.iter().map(|(name, value)| name.len() + value.0.len()).sum();
+        headers + self.body.as_ref().map_or(0, |body| body.0.len())
+    }
+}
+
+/// A call whose key and response are stored in one step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompletedCall {
+    pub key: IdempotencyKey,
+    /// SHA-256 of what a repeat must repeat.
+    pub payload: [u8; 32],
+    /// Random, identifies this attempt.
+    pub attempt: u128,
+    /// How long the response is stored.
+    pub keep_ns: u64,
+    pub origin: Origin,
+    pub response: StoredResponse,
+}
+
 /// The outcome of a change. For a `Begin`, it determines how the request is handled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdempotencyStatus {
@@ -225,10 +247,7 @@ impl IdempotencyRecord {
     }
 
     fn bytes(&self) -> usize {
-        let answer = self.answer.as_ref().map_or(0, |answer| {
-            let headers: usize = answer.headers.iter().map(|(name, value)| name.len() + value.0.len()).sum();
-            headers + answer.body.as_ref().map_or(0, |body| body.0.len())
-        });
+        let answer = self.answer.as_ref().map_or(0, StoredResponse::bytes);
         let origin = self.origin.as_ref().map_or(0, |origin| match &origin.owner {
             Owner::Tenant(tenant) => tenant.as_str().len(),
             Owner::Client(client) => client.len(),
@@ -355,6 +374,41 @@ impl IdempotencyRecords {
             }
             IdempotencyChange::Purge(selection) => IdempotencyStatus::Purged(self.purge(selection, now)),
         }
+    }
+
+    /// Stores a call, unless its key has a record or its owner has no room.
+    ///
+    /// # Errors
+    /// The status of a call that was not stored now. It is [`IdempotencyStatus::Claimed`] if this same attempt
+    /// was stored before, and has been sent again.
+    pub(crate) fn insert_completed(
+        &mut self,
+        call: &CompletedCall,
+        now: ClusterTime,
+    ) -> Result<(), IdempotencyStatus> {
+        self.expire(now);
+        if self.records.get(&call.key).is_some_and(|record| record.attempt == call.attempt && !record.is_void)
+        {
+            return Err(IdempotencyStatus::Claimed);
+        }
+        if let Some(status) = self.recorded_status(&call.key, &call.payload, call.attempt, now) {
+            return Err(status);
+        }
+        if let Some(rejection) = self.rejection(Some(&call.origin)) {
+            return Err(rejection);
+        }
+
+        let record = IdempotencyRecord {
+            payload: call.payload,
+            attempt: call.attempt,
+            until: now,
+            kept_until: ClusterTime(now.0.saturating_add(call.keep_ns).saturating_add(MARGIN_NS)),
+            answer: Some(call.response.clone()),
+            is_void: false,
+            origin: Some(call.origin.clone()),
+        };
+        self.put(call.key, record);
+        Ok(())
     }
 
     /// The status of an attempt whose key was claimed with other credentials. It may be a retry after a

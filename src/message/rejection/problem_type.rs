@@ -387,7 +387,8 @@ problem_types! {
     }
     IdempotencyUndecided("idempotency-undecided", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The Idempotency-Key could not be checked in time",
-        cause: "The cluster could not record the key in time. The request was not sent.",
+        cause: "The cluster could not record the key in time. A proxied request was not sent. A report to the \
+            quota service may have been billed, and a repeat is not billed again.",
         remedy: "Retry with the same key after `Retry-After`. If it persists, run `quorumgate cluster \
             status`.",
     }
@@ -464,6 +465,13 @@ problem_types! {
             late cost or a meter.",
         remedy: "Proxy these requests through the gateway, or use a quota with a cost that is known up \
             front.",
+    }
+    ReportUnconfirmed("report-unconfirmed", CONFLICT, Aborted) {
+        title: "The report was not confirmed in time",
+        cause: "The node has recorded a report without an `Idempotency-Key`, and has then lost its quorum. It \
+            bills the cost when the quorum returns, unless it crashes first.",
+        remedy: "Do not repeat the report, which could bill it twice. Send reports with an `Idempotency-Key`, \
+            so that a repeat is always safe.",
     }
     NoConfiguration("no-configuration", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The gateway has no configuration yet",

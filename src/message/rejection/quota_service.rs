@@ -10,7 +10,8 @@ use super::{ProblemType, Rejection};
 /// The longest `detail`. A message may quote the caller's input, and gRPC sends it in a header.
 const DETAIL_CHARS_MAX: usize = 300;
 
-/// Why the quota service could not decide on a call. Nothing was charged.
+/// Why the quota service could not decide on a call. Nothing was charged, except with
+/// [`CallError::Unconfirmed`].
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("The call has no valid `quorumgate-token` header, or its address is not allowed.")]
@@ -38,6 +39,8 @@ pub enum CallError {
     NeedsCompletion(QuotaName),
     #[error("The route has {0}, which works only if the gateway proxies the request.")]
     NeedsProxying(&'static str),
+    #[error("The cluster has not confirmed the report in time. It is billed unless this node crashes first.")]
+    Unconfirmed,
 }
 
 impl CallError {
@@ -47,6 +50,7 @@ impl CallError {
             Self::UnknownQuota(_) => ProblemType::UnknownQuota,
             Self::Key { .. } => ProblemType::InvalidQuotaKey,
             Self::NeedsCompletion(_) | Self::NeedsProxying(_) => ProblemType::NeedsProxying,
+            Self::Unconfirmed => ProblemType::ReportUnconfirmed,
             _ => ProblemType::InvalidCheck,
         }
     }

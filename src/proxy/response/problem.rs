@@ -188,7 +188,11 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         | Rejection::ForwardAuthInvalid { .. }
         | Rejection::QuotasFull
         | Rejection::UpstreamFull { .. }
-        | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
+        | Rejection::Idempotency(
+            IdempotencyConflict::InProgress
+            | IdempotencyConflict::Undecided
+            | IdempotencyConflict::ReportUndecided,
+        )
         | Rejection::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
         // Only a new handshake can change the result.
         Rejection::ClientCertificate { .. } => put(header::CONNECTION, "close".to_owned()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use state::accounts::AccountId;
-use state::holder::{Settlement, Ticket, Tickets};
+use state::holder::{Settlement, Ticket, Tickets, UsageLocation};
 use world::BoxFuture;
 
 use super::Shared;
@@ -52,6 +52,11 @@ impl AccountReservation {
         Self { holds }
     }
 
+    /// The account of each charge, and where its cost will be until the ledger books it.
+    pub fn usage_locations(&self) -> impl Iterator<Item = (AccountId, UsageLocation)> {
+        self.holds.iter().map(|hold| (hold.ticket().account(), hold.usage_location()))
+    }
+
     /// Admits the request. Returns one hold per charge, in their order.
     pub fn admit(mut self) -> SmallVec<AccountHold, 1> {
         self.holds.iter_mut().for_each(|hold| hold.is_admitted = true);
@@ -89,6 +94,11 @@ impl AccountHold {
         if ticket.is_counted() { Some(ticket.account()) } else { None }
     }
 
+    /// Where its cost will be until the ledger books it.
+    pub fn usage_location(&self) -> UsageLocation {
+        self.ticket().usage_location()
+    }
+
     /// The state of the quota's overflow, if this reservation has taken the last of the quota itself.
     pub fn take_credit(&mut self) -> Option<Box<AccountStatus>> {
         self.credit.take()
@@ -123,6 +133,11 @@ impl AccountHold {
     /// Books the cost to the period that admitted the request, and returns the rest of the reservation.
     pub fn settle(mut self, cost: Settlement<'_>) {
         self.finish(Some(cost));
+    }
+
+    /// Returns the whole reservation, and books nothing.
+    pub fn release(mut self) {
+        self.finish(None);
     }
 
     /// For a concurrency slot: completes when the slot has expired because this node cannot reach the ledger.

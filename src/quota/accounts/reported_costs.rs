@@ -1,13 +1,14 @@
 //! Costs that are reported after the work. They are booked as the overrun of an empty reservation, so they
-//! need no lease.
+//! need no lease. Their caller can wait until a crash would no longer lose them.
 
 use std::slice;
 
 use config::ids::TenantId;
-use state::accounts::Label;
-use state::holder::{Charge, RejectionReason, Request, Status};
+use state::accounts::{AccountId, Label, ReportItem};
+use state::holder::{Charge, FlushState, Request, UsageLocation};
+use world::BoxFuture;
 
-use super::{AccountCharge, AccountError, AccountManager, AccountReservation, AccountStatus};
+use super::{AccountCharge, AccountError, AccountManager, AccountReservation, undecided};
 
 impl AccountManager {
     /// Opens an empty reservation in a charge's own account, even if it is exhausted. Also returns what the
@@ -36,7 +37,57 @@ impl AccountManager {
             return Ok((reservation, left));
         }
 
-        let unknown = (charge.rule.clone(), AccountStatus::new(Status::UNKNOWN, unix_s));
-        Err(AccountError::new(RejectionReason::Undecided, vec![unknown]))
+        Err(undecided(slice::from_ref(charge)))
+    }
+
+    /// Checks that a cost which is settled at `location` now could become durable.
+    ///
+    /// # Errors
+    /// This node has no quorum, and its journal does not record the charge's account.
+    pub fn check_can_flush(
+        &self,
+        charge: &AccountCharge,
+        location: UsageLocation,
+    ) -> Result<(), AccountError> {
+        let outage = self.shared.ledger.outage(self.shared.clock.boot());
+        if location != UsageLocation::Journal && outage.is_some_and(|outage| outage.is_certain()) {
+            return Err(undecided(slice::from_ref(charge)));
+        }
+        Ok(())
+    }
+
+    /// Reports the settled usage of these accounts at once. The future resolves to true when that usage is in
+    /// this node's replica or on its disk, and to false if it may have been dropped. It has no timeout, and
+    /// dropping it changes nothing.
+    pub fn flush(
+        &self,
+        usage: impl IntoIterator<Item = (AccountId, UsageLocation)>,
+    ) -> BoxFuture<'static, bool> {
+        let mut replica_changes = self.shared.ledger.accounts();
+        let flush = self.shared.update(|state| state.holder.flush(usage));
+        let manager = self.clone();
+
+        Box::pin(async move {
+            if flush.needs_journal_write {
+                manager.flush_journal().await;
+            }
+
+            let shared = &*manager.shared;
+            loop {
+                replica_changes.mark_unchanged();
+                let progress = shared.update(|state| {
+                    state.follow_replica(shared, shared.clock.boot());
+                    state.holder.flush_state(&flush)
+                });
+                if progress != FlushState::Pending || replica_changes.changed().await.is_err() {
+                    return progress == FlushState::Booked;
+                }
+            }
+        })
+    }
+
+    /// Adds costs that the ledger has booked directly to this node's statistics.
+    pub fn count_booked(&self, costs: &[ReportItem]) {
+        self.shared.update(|state| costs.iter().for_each(|cost| state.holder.count_booked(cost)));
     }
 }

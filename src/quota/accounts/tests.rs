@@ -209,3 +209,34 @@ async fn parallel_threads_are_admitted_and_billed_exactly() {
     let counters = ledger.manager().stats().quotas[&shared.rule.name];
     assert_eq!((counters.admitted, counters.used), (30_000, 30_000));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_resolves_only_when_the_ledger_has_the_usage() {
+    let fixture = Fixture::new("limit: 1000000, period: month").await;
+    let spend = async || {
+        let hold = fixture.admit().await;
+        let usage = [(hold.account().expect("it is counted"), hold.usage_location())];
+        hold.settle(ONE_USED);
+        usage
+    };
+
+    // It does not wait for the routine report.
+    let flushed = timeout(Duration::from_millis(100), fixture.manager.flush(spend().await)).await;
+    assert_eq!((flushed, fixture.booked().used), (Ok(true), 1));
+
+    // when one cost is in a report that cannot commit, and another follows it
+    fixture.ledger.disconnect();
+    let mut first = fixture.manager.flush(spend().await);
+    assert!(timeout(Duration::from_secs(1), &mut first).await.is_err());
+    let second = fixture.manager.flush(spend().await);
+
+    fixture.ledger.reconnect();
+    assert!(second.await);
+    assert_eq!(fixture.booked().used, 3);
+    assert!(first.await);
+
+    // when the holder restarts before its report
+    let dropped = fixture.manager.flush(spend().await);
+    fixture.manager.shared.update(|state| state.holder.restart());
+    assert!(!dropped.await);
+}

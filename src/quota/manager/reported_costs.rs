@@ -16,11 +16,15 @@ use crate::rule::{Charge, QuotaError, QuotaStatus};
 const HEADROOM_DIVISOR: u64 = 12;
 
 impl QuotaManager {
-    /// Spends a cost whether or not the bucket has it, and returns the state afterwards. If this node has no
-    /// room for the key, the cost is counted as undecided.
-    pub fn report(&self, tenant: Option<&TenantId>, charge: &Charge) -> QuotaStatus {
+    /// The state that a bucket would have after [`QuotaManager::report`].
+    pub fn status_after_report(&self, charge: &Charge) -> QuotaStatus {
         let before = self.status(charge);
+        QuotaStatus { left: before.left.saturating_sub(charge.cost.into()), ..before }
+    }
 
+    /// Spends a cost whether or not the bucket has it. If this node has no room for the key, the cost is counted
+    /// as undecided.
+    pub fn report(&self, tenant: Option<&TenantId>, charge: &Charge) {
         let permit = self.shared.waiters.try_acquire(tenant, charge);
         let is_sent = match (permit, self.shared.actor.load_full()) {
             (Some(permit), Some(actor)) => {
@@ -31,8 +35,6 @@ impl QuotaManager {
         if !is_sent {
             self.count([&charge.quota], Counts::undecided);
         }
-
-        QuotaStatus { left: before.left.saturating_sub(charge.cost.into()), ..before }
     }
 
     /// Verifies that no other node is paying a debt on a key. A single token proves nothing, because the

@@ -23,7 +23,7 @@ use quota::cost::{Cost, Delivered, Measurement, Metered, ResponseMeter};
 use quota::{LateCosts, QuotaRule, ShadowAdmission};
 use smallvec::SmallVec;
 use state::accounts::AccountId;
-use state::holder;
+use state::holder::{self, UsageLocation};
 use world::BoxFuture;
 
 pub use self::billing::{Bill, Delivery, SettlementOutcome};
@@ -67,6 +67,7 @@ struct AccountLine {
     /// The quota that pays: the line's own, or its overflow.
     rule: Arc<AccountRule>,
     account: Option<AccountId>,
+    location: UsageLocation,
     /// See [`AccountHold::take_credit`].
     credit: Option<Box<AccountStatus>>,
     /// As of the admission, with the reservation deducted. A settled cost replaces its reservation.
@@ -145,6 +146,7 @@ impl Settlement {
             line: Line { cost: Arc::clone(&rule.cost), reserved: hold.amount(), bill: None },
             rule: Arc::clone(hold.rule()),
             account: hold.account(),
+            location: hold.usage_location(),
             credit: hold.take_credit(),
             status: hold.status(),
             hold: Some(hold),
@@ -354,6 +356,12 @@ impl Settlement {
         accounts.chain(buckets.filter_map(|line| line.settled(&line.cost.quota, None)))
     }
 
+    /// The accounts that were billed anything, for [`AccountManager::flush`](quota::accounts::AccountManager::flush).
+    pub fn billed_accounts(&self) -> impl Iterator<Item = (AccountId, UsageLocation)> {
+        let billed = self.accounts.iter().filter(|it| it.line.bill.is_some_and(|bill| bill.used > 0));
+        billed.filter_map(|it| Some((it.account?, it.location)))
+    }
+
     /// The quotas whose cost was missing or invalid, with the reason.
     pub fn cost_errors(&self, mut report: impl FnMut(&QuotaName, &'static str)) {
         // `for_each` runs one plain loop for each part of the chain.
@@ -403,8 +411,16 @@ impl Drop for Settlement {
 impl AccountLine {
     /// Books the cost, once it is known.
     fn settle(&mut self, model: Option<&str>) {
-        let Some(bill) = &mut self.line.bill else { return };
-        let Some(hold) = self.hold.take() else { return };
+        if let Some((hold, Bill { used, lost, waived, .. })) = self.close() {
+            hold.settle(holder::Settlement { used, lost, waived, model });
+        }
+    }
+
+    /// Once the cost is known: shows it in the status, and hands over the reservation with its final bill.
+    #[inline]
+    fn close(&mut self) -> Option<(AccountHold, Bill)> {
+        let bill = self.line.bill.as_mut()?;
+        let hold = self.hold.take()?;
         self.failed_attempts.add_to(bill);
         if hold.is_overage() {
             // A shadow quota that would have rejected the request has reserved nothing, so nothing is lost.
@@ -418,7 +434,7 @@ impl AccountLine {
             let beyond_quota = bill.spent().saturating_sub(hold.amount() - hold.overdraft());
             credit.remaining = credit.remaining.saturating_sub(beyond_quota);
         }
-        hold.settle(holder::Settlement { used: bill.used, lost: bill.lost, waived: bill.waived, model });
+        Some((hold, bill))
     }
 
     /// The status with `bill` in place of the reservation.

@@ -36,7 +36,9 @@ variants! {
         AddProvisioner, Import, Edit, RevokeSecret, RevokeKeys,
     ],
     TenantsChange: [Set, Remove, SetV2, Merge, Suspend, Resume, Schedule, Unschedule, ClosePeriod],
-    AccountCommand: [Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport, Recall],
+    AccountCommand: [
+        Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport, Recall, KeyedReport,
+    ],
     CalendarChange: [Advance, SetBack, CatchUp],
     IdempotencyChange: [Begin, Complete, Release, BeginOwned, Purge, BeginLegacy, BeginWithCredentials],
     CertificateChange: [Put, Remove, AcmeClient, AcmeHost, ForgetAcmeHost],

@@ -1,13 +1,19 @@
 //! What gateways and the leader write: reports, leases, failures of nodes, and the calendar.
 
-use state::accounts::{AccountCommand, CalendarChange, CalendarJump, LocalReport, Registration, ReportItem};
+use config::ids::RouteName;
+use state::accounts::{
+    AccountCommand, CalendarChange, CalendarJump, KeyedReport, LocalReport, Registration, ReportItem,
+};
+use state::blob::Blob;
 use state::command::{Batch, Command, Item, Outcome, Register, Stamped};
 use state::draws::{DrawReport, DrawsChange};
+use state::idempotency::{CompletedCall, IdempotencyKey, Origin, StoredResponse};
 use state::ids::{Key, RaftId, SessionId};
 use state::lease::LeaseRequest;
 use state::members::MemberChange;
 use state::rate_shares::{ShareBatch, ShareItem};
 use state::times::ns;
+use world::capacity::Owner;
 
 use crate::large_state::{Reporter, member, month_of};
 use crate::{Bench, NOW};
@@ -117,10 +123,31 @@ pub fn serve(bench: &mut Bench, gateways: &mut [Gateway]) {
         }
         let leased = keys(bench, "rate", round, LeaseRequest::ITEMS_MAX);
         gateway.request_leases(bench, &leased);
+        report_with_keys(bench, gateway.reporter.node, round);
     }
 
     let minute = bench.large.state.accounts().calendar().expect("the calendar is known");
     bench.measure_calendar("new minute", CalendarChange::Advance(minute + 1));
+}
+
+/// A full entry of reports to the quota service.
+fn report_with_keys(bench: &mut Bench, node: RaftId, round: usize) {
+    let route = RouteName::parse("quota-service").expect("a valid name");
+    let mut commands = Vec::new();
+    for (number, item) in (round * AccountCommand::ITEMS_MAX..).zip(usage(bench, "monthly", round)) {
+        let mut key = [0; 32];
+        key[..8].copy_from_slice(&(number as u64).to_le_bytes());
+        let call = CompletedCall {
+            key: IdempotencyKey(key),
+            payload: key,
+            attempt: 1,
+            keep_ns: SECOND_NS,
+            origin: Origin { route: route.clone(), owner: Owner::Route(route.clone()) },
+            response: StoredResponse { status: 200, headers: Vec::new(), body: Some(Blob(vec![0; 200])) },
+        };
+        commands.push(AccountCommand::KeyedReport(Box::new(KeyedReport { node, call, items: vec![item] })));
+    }
+    bench.measure("reports with idempotency keys", &bench.large.accounts_entry(None, commands));
 }
 
 /// Only the first gateway remains.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, OWN_SECRET, Response, loopback, ok, own_secret, port, request};
+use crate::support::{Cluster, OWN_SECRET, Response, loopback, ok, own_secret, port, request, until_decided};
 
 const GATEWAY: &str = "
 issuers:
@@ -327,6 +327,49 @@ fn a_call_with_an_idempotency_key_is_charged_once() {
 
     assert_eq!(problem(&call("/v1/check", "acme", 0.25)), (422, "idempotency-key-reused".to_owned()));
     assert_eq!(call("/v1/check", "acme", 0.0).json()["quotas"][0]["remaining"], 1);
+}
+
+#[test]
+fn an_acknowledged_cost_is_billed_once_after_a_crash() {
+    let mut service = Service::start(PRICING);
+    let key = [("idempotency-key", "job-1")];
+    let calls = [
+        (
+            "/v1/report",
+            &key[..],
+            json!([entry("budget", "acme", 1.25), entry("rate", "acme", 3.0)]),
+            "budget",
+            "1",
+        ),
+        ("/v1/check", &key[..], json!([entry("credit", "acme", 0.5)]), "credit", "0.75"),
+        ("/v1/report", &[], json!([entry("calls", "acme", 1.0)]), "calls", "1"),
+    ];
+
+    for (path, headers, quotas, quota, used) in calls {
+        // A report does not wait for a node that has just started to register with the ledger.
+        let first = until_decided(|| service.post(path, headers, quotas.clone()));
+        assert_eq!(first.status, 200, "{path}: {}", first.body);
+        service.cluster.kill(0);
+        service.cluster.start_node(0);
+        service.cluster.wait_until_ready();
+
+        if !headers.is_empty() {
+            let is_replayed = |_: &Response| service.post(path, headers, quotas.clone()).body == first.body;
+            service.cluster.wait(0, "/livez", "the replay", is_replayed);
+        }
+        service.wait_for_usage(quota, used);
+    }
+}
+
+#[test]
+fn a_repeated_report_is_spent_once_from_a_rate_limit() {
+    let service = Service::start("quotas: {rate: {key: tenant, limit: {rate: 1/h, burst: 5}, wait: 10s}}");
+    let rate = |cost| json!([entry("rate", "acme", cost)]);
+
+    let responses = [(); 3].map(|()| service.post("/v1/report", &[("idempotency-key", "job-1")], rate(2.0)));
+
+    assert_eq!(responses.map(|it| it.json()["quotas"][0]["remaining"].as_u64()), [Some(3); 3]);
+    assert_eq!([3.0, 1.0].map(|cost| service.check(rate(cost)).status), [200, 429]);
 }
 
 #[test]

@@ -12,7 +12,7 @@
 //!
 //! A late cost may be waived unless the response was delivered, or the client has cut it.
 
-use config::cost::{Cost, LateCost, OnDisconnect, Settle};
+use config::cost::{Cost, OnDisconnect};
 use config::quota::{Quota, QuotaKind};
 use config::route::Route;
 
@@ -61,7 +61,7 @@ impl Booking {
 
         // The gateway still expects a trailer, and bills the reservation if the client is why none arrives.
         let has_seen_end = matches!(trace.end, RequestEnd::Responded { .. });
-        if is_sent && !has_seen_end && price.cost.is_none() && is_settled_by_header(cost) {
+        if is_sent && !has_seen_end && price.cost.is_none() && matches!(cost, Cost::Late(_)) {
             unknown.used.max = price.reservation.max;
         }
 
@@ -195,10 +195,6 @@ impl Booking {
             counted: self.counted.min(other.counted),
         }
     }
-}
-
-fn is_settled_by_header(cost: &Cost) -> bool {
-    matches!(cost, Cost::Late(LateCost { settle: Settle::Header(_), .. }))
 }
 
 /// The smaller of a request's true cost and its reservation.

@@ -13,7 +13,8 @@ use router::charging::quota_key::QuotaKey;
 use router::charging::settlement::Delivery;
 use telemetry::exchange::Exchange;
 
-use super::{bill, report};
+use super::bill;
+use super::report::Report;
 use crate::pipeline::Gateway;
 use crate::response::rate_limit::{LimitState, Limits};
 use crate::steps::Receipt;
@@ -29,38 +30,66 @@ pub(super) fn revision(gateway: &Gateway, exchange: &mut Exchange) -> Result<Arc
     if gateway.services.freshness.serves() { Ok(common) } else { Err(Rejection::StaleView) }
 }
 
-/// Charges all quotas of `check`, or none. `built` is the result of adding them to it.
-pub(super) async fn charge(
-    gateway: &Gateway,
+/// Attributes the exchange to the tenant and the client of a call.
+///
+/// # Errors
+/// `built`, which is the result of adding the quotas to `check`, or the call names none.
+pub(super) fn validate(
     check: &Check,
     built: Result<(), Rejection>,
-    received: &Received,
     exchange: &mut Exchange,
-    statuses: &mut QuotaStatuses,
 ) -> Result<(), Rejection> {
     // Also for an invalid check, so that `explain --tenant` finds it.
-    record_identity(check, exchange);
+    exchange.identity = Some(Arc::clone(&check.identity));
     built?;
     if check.entries.is_empty() && check.descriptors.is_empty() {
         return Err(CallError::QuotaCount(Check::QUOTAS_MAX).into());
     }
+    Ok(())
+}
 
-    let mut receipt = Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: false };
+/// When a call's response is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Acknowledgement {
+    /// At once. Envoy ignores the response to a report and never repeats it, so no report is rejected that
+    /// might still be billed.
+    Immediate,
+    /// A report is acknowledged when a crash can no longer lose it.
+    Durable,
+}
+
+/// Charges all quotas of a valid `check` to this node's usage, or none.
+pub(super) async fn charge(
+    gateway: &Gateway,
+    check: &Check,
+    acknowledgement: Acknowledgement,
+    received: &Received,
+    exchange: &mut Exchange,
+    statuses: &mut QuotaStatuses,
+) -> Result<(), Rejection> {
     match check.purpose {
-        Purpose::Admit => admit(gateway, check, received, &mut receipt).await?,
-        Purpose::Report => report::book(&gateway.services, check, received, &mut receipt)?,
+        Purpose::Admit => {
+            let mut receipt = Receipt { statuses, settlement: &mut exchange.settlement, is_stamped: false };
+            admit(gateway, check, received, &mut receipt).await?;
+        }
+        Purpose::Report => {
+            let report = Report::open(&gateway.services, check, received)?;
+            if acknowledgement == Acknowledgement::Durable {
+                report.check_can_flush()?;
+            }
+            report.book(exchange, statuses);
+        }
     }
 
-    exchange.step("quotas");
-    exchange.admitted_after = Some(exchange.arrival.at.elapsed());
-    gateway.recorder.admitted();
+    record_admission(gateway, exchange);
     bill(exchange);
     Ok(())
 }
 
-/// Records the tenant and the client of a call.
-pub(super) fn record_identity(check: &Check, exchange: &mut Exchange) {
-    exchange.identity = Some(Arc::clone(&check.identity));
+pub(super) fn record_admission(gateway: &Gateway, exchange: &mut Exchange) {
+    exchange.step("quotas");
+    exchange.admitted_after = Some(exchange.arrival.at.elapsed());
+    gateway.recorder.admitted();
 }
 
 async fn admit(

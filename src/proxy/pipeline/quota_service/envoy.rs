@@ -30,6 +30,7 @@ use telemetry::exchange::{Exchange, ResponseEnd};
 use self::descriptors::Call;
 use self::messages::{Code, DescriptorStatus, Header, RateLimitResponse};
 use self::status::status;
+use super::check::Acknowledgement;
 use super::grpc::{GRPC, read, send};
 use super::{authenticate_caller, caller_token, check};
 use crate::pipeline::receive::begin_with;
@@ -103,7 +104,14 @@ async fn decide(
     let Call { check, built } = Call::of(&revision.named_quotas, message)?;
 
     let mut statuses = QuotaStatuses::new();
-    let denial = match check::charge(gateway, &check, built, &received, exchange, &mut statuses).await {
+    let charged = match check::validate(&check, built, exchange) {
+        Ok(()) => {
+            check::charge(gateway, &check, Acknowledgement::Immediate, &received, exchange, &mut statuses)
+                .await
+        }
+        Err(rejection) => Err(rejection),
+    };
+    let denial = match charged {
         Ok(()) => None,
         Err(rejection) if is_denial(&rejection) => Some(rejection),
         Err(rejection) => {

@@ -2,8 +2,8 @@
 //! return.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use config::amount::{Decimal, Unit};
@@ -14,24 +14,29 @@ use http_body_util::BodyExt;
 use message::body::Incoming;
 use message::caller::Caller;
 use message::received::Received;
-use message::rejection::{CallError, Rejection};
+use message::rejection::{CallError, IdempotencyConflict, Rejection};
 use quota::QuotaStatuses;
 use router::charging::named_quotas::{Check, NamedQuotas, Purpose};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
+use state::idempotency::IdempotencyStatus;
 use telemetry::exchange::Exchange;
+use tokio::time::timeout;
 
-use super::check::{self, MESSAGE_BYTES_MAX};
-use super::idempotency::Claim;
+use super::check::{self, Acknowledgement, MESSAGE_BYTES_MAX};
+use super::idempotency::{Begun, Claim, KeyedCall};
+use super::report::Report;
 use super::{authenticate_caller, caller_token, invalid};
 use crate::pipeline::receive::begin_with;
 use crate::pipeline::respond::{ResponseContext, respond};
 use crate::pipeline::{Dispatched, Gateway, PendingRequest};
 use crate::response::ResponseBody;
 use crate::response::rate_limit::LimitState;
-use crate::upstream::idempotency::client_key;
+use crate::upstream::idempotency::{client_key, replay_or_reject};
 
 const JSON: &str = "application/json";
+/// How long a call waits for the ledger to book its costs. It covers several failovers.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -125,25 +130,95 @@ async fn decide(
     let mut check = Check::new(&revision.named_quotas, purpose);
     let built = add_quotas(&mut check, &revision.named_quotas, &request);
 
-    // An invalid or free call charges nothing, so its `Idempotency-Key` is not recorded.
+    let key = client_key(received.headers())?;
+    check::validate(&check, built, exchange)?;
+
+    // A free call charges nothing, so its `Idempotency-Key` is not recorded.
     let mut claim = None;
-    if let Some(key) = client_key(received.headers())?
-        && built.is_ok()
+    if let Some(key) = key
         && !check.is_free()
     {
-        check::record_identity(&check, exchange);
-        match Box::pin(Claim::acquire(&gateway.services, &check, key, &to_json(&request)?)).await? {
-            Continue(acquired) => claim = Some(acquired),
-            Break(replayed) => return Ok(replayed),
+        match Box::pin(KeyedCall::begin(&gateway.services, &check, key, &to_json(&request)?)).await? {
+            Begun::Claimed(acquired) => claim = Some(acquired),
+            Begun::Replayed(response) => return Ok(response),
+            Begun::Atomic(call) => {
+                return Box::pin(commit_report(
+                    gateway, call, &request, &check, &received, exchange, statuses,
+                ))
+                .await;
+            }
         }
     }
 
-    let charged = check::charge(gateway, &check, built, &received, exchange, statuses).await;
-    let response = charged.and_then(|()| approval(&request, &check, exchange, statuses));
-    if let Some(claim) = claim {
-        Box::pin(claim.finish(response.as_ref().ok())).await;
+    let charged =
+        check::charge(gateway, &check, Acknowledgement::Durable, &received, exchange, statuses).await;
+    match charged.and_then(|()| approval(&request, &check, exchange, statuses)) {
+        // Like a proxied request, a check without a key does not wait for its bill.
+        Ok(response) if claim.is_none() && purpose == Purpose::Admit => Ok(response),
+        Ok(response) => Box::pin(acknowledge(gateway, purpose, claim, response, exchange)).await,
+        Err(rejection) => {
+            if let Some(claim) = claim {
+                Box::pin(claim.release()).await;
+            }
+            Err(rejection)
+        }
     }
-    response
+}
+
+/// Books a report in the log entry that stores its key and its response, or replays an earlier one.
+async fn commit_report(
+    gateway: &Gateway,
+    call: KeyedCall,
+    request: &CheckRequest,
+    check: &Check,
+    received: &Received,
+    exchange: &mut Exchange,
+    statuses: &mut QuotaStatuses,
+) -> Result<Response<Bytes>, Rejection> {
+    let services = &gateway.services;
+    let mut previewed_statuses = QuotaStatuses::new();
+    let costs = Report::open(services, check, received)?.preview(exchange, &mut previewed_statuses);
+    let response = approval(request, check, exchange, &previewed_statuses);
+    // Logs and headers show the costs only if this attempt books them.
+    let settlement = exchange.settlement.take();
+    let response = response?;
+
+    match costs.commit(services, call.completed_by(&response)).await {
+        Ok(IdempotencyStatus::Claimed) => {
+            exchange.settlement = settlement;
+            *statuses = previewed_statuses;
+            check::record_admission(gateway, exchange);
+            Ok(response)
+        }
+        Ok(status) => replay_or_reject(status),
+        Err(_) => Err(IdempotencyConflict::ReportUndecided.into()),
+    }
+}
+
+/// Waits until a crash can no longer lose what a call has charged, and until its `claim` has the response.
+async fn acknowledge(
+    gateway: &Gateway,
+    purpose: Purpose,
+    claim: Option<Claim>,
+    response: Response<Bytes>,
+    exchange: &mut Exchange,
+) -> Result<Response<Bytes>, Rejection> {
+    let billed = exchange.settlement.iter().flat_map(|settlement| settlement.billed_accounts());
+    let mut is_booked = gateway.services.accounts.flush(billed);
+    let has_key = claim.is_some();
+    if let Some(claim) = claim {
+        is_booked = claim.complete_after(is_booked, &response);
+    }
+
+    let is_confirmed = timeout(CONFIRMATION_TIMEOUT, is_booked).await == Ok(true);
+    // The check has been admitted and charged, so its caller may proceed in any case.
+    if is_confirmed || purpose == Purpose::Admit {
+        Ok(response)
+    } else if has_key {
+        Err(IdempotencyConflict::ReportUndecided.into())
+    } else {
+        Err(CallError::Unconfirmed.into())
+    }
 }
 
 fn add_quotas(

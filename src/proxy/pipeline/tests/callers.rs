@@ -79,6 +79,14 @@ impl ProposeIdempotency for Store {
     ) -> BoxFuture<'static, Result<state::idempotency::IdempotencyStatus, ProposeError>> {
         Box::pin(std::future::ready(Ok(self.apply(change))))
     }
+
+    fn commit_report(
+        &self,
+        _: state::idempotency::CompletedCall,
+        _: Vec<state::accounts::ReportItem>,
+    ) -> BoxFuture<'static, Result<state::idempotency::IdempotencyStatus, ProposeError>> {
+        unreachable!("the quota service is tested on real nodes")
+    }
 }
 
 impl Store {

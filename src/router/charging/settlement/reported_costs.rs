@@ -2,7 +2,7 @@
 
 use quota::accounts::{AccountHold, AccountRule};
 
-use super::{Bill, Settlement};
+use super::{AccountLine, Bill, Settlement};
 use crate::charging::charges::ChargeRule;
 
 impl Settlement {
@@ -14,6 +14,13 @@ impl Settlement {
         if let Some(account) = self.accounts.last_mut() {
             let used = rule.cost.reservation(None);
             account.line.bill = Some(Bill::charged(used));
+        }
+    }
+
+    /// Shows the reported costs as settled, but books none of them, because the ledger does that directly.
+    pub fn settle_without_booking(&mut self) {
+        for (hold, _) in self.accounts.iter_mut().filter_map(AccountLine::close) {
+            hold.release();
         }
     }
 }

@@ -110,7 +110,8 @@ async fn a_stream_that_its_client_ends_after_data_is_billed_its_reservation() {
     let endless: Script = |_, _| UpstreamAction::Respond(STREAM_COSTS_3[0]);
     let without_cost: Script = |_, _| UpstreamAction::Pieces(WITHOUT_COST);
     let with_deadline = GET.replacen("\r\n", "\r\nconnect-timeout-ms: 100\r\n", 1);
-    let (billed, lost) = ([8, 0, 0], [0, 8, 0]);
+    let billed = [8, 0, 0];
+    let lost = [0, 8, 0];
 
     let cases = [
         ("the upstream is silent after a disconnect", GET, "", endless, true, billed),
@@ -131,6 +132,7 @@ async fn a_stream_that_its_client_ends_after_data_is_billed_its_reservation() {
         if disconnects {
             drop(client);
         }
+        sleep(Duration::from_mins(20)).await;
         assert_eq!(fixture.booked().await, expected, "{case}");
     }
 }
