@@ -47,6 +47,7 @@ pub mod partial_partition;
 mod payments;
 pub mod peer_authorization;
 mod reference_bucket;
+mod reports;
 pub mod request_completion;
 pub mod resource_bounds;
 pub mod revocation;
@@ -157,6 +158,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(resource_bounds::ResourceBounds::new(plan)),
         Box::new(log_pace::LogPace::new(plan)),
         Box::new(accounts::Accounts::new(plan)),
+        Box::new(reports::Reports::new(plan)),
         Box::new(tcp_connections::TcpConnections::new(plan)),
         Box::new(listeners::Listeners::new(plan)),
         Box::new(acme_orders::AcmeOrders::new(plan)),

@@ -7,6 +7,7 @@ pub mod costs;
 pub mod expressions;
 pub mod listeners;
 pub mod renames;
+pub mod reported_quotas;
 pub mod runnable;
 pub mod sessions;
 pub mod substitutions;

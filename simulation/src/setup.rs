@@ -179,6 +179,11 @@ impl Setup {
         self.gateway.iter().any(Revision::has_accounts)
     }
 
+    /// Whether the nodes run the quota service, and a job queue reports to it.
+    pub fn has_reports(&self) -> bool {
+        self.gateway.iter().all(Revision::has_reported_quotas)
+    }
+
     /// Whether [`Revision::is_plain`] holds for all quotas.
     pub fn has_only_plain_quotas(&self) -> bool {
         self.gateway.iter().all(|revision| revision.plain_quotas().count() == revision.document.quotas.len())

@@ -15,6 +15,7 @@ mod extra_hosts;
 mod fault_clients;
 mod faults;
 mod http;
+mod job_queue;
 mod listeners;
 mod load_balancer;
 mod majority;

@@ -347,6 +347,17 @@ pub enum Event {
         id: u64,
         may_recur: bool,
     },
+    /// The job queue sends the cost of a job to the quota service. Also recorded for each repeat.
+    ReportSent {
+        job: u64,
+    },
+    /// A node has responded to such a report.
+    ReportAnswered {
+        job: u64,
+        node: HostNumber,
+        status: u16,
+        is_replay: bool,
+    },
     /// Before the audit, the operator read a row of an ended period that is not final.
     UsagePending(Box<UsageRow>),
     /// The operator read a row of usage. Before the audit, only final rows are recorded.

@@ -40,6 +40,8 @@ pub const CLUSTER_PORT: u16 = 7101;
 pub const HTTP_PORT: u16 = 8101;
 /// Where nodes serve the simulated TCP route.
 pub const TCP_PORT: u16 = 8102;
+/// A node's quota service.
+pub const QUOTA_SERVICE_PORT: u16 = 8103;
 /// Where nodes serve the admin API.
 pub const ADMIN_PORT: u16 = 9101;
 /// Where the identity provider publishes its keys.

@@ -398,6 +398,8 @@ pub const COVERAGE: &[&str] = &[
     "rejections checked: concurrency-exceeded",
     "requests that took the last slot",
     "TCP connections that took the last slot",
+    "acknowledged reports checked",
+    "reports replayed",
     "slots in use on a node that was cut off",
     "slots in use on a node that was paused",
     "slots in use on a node that was removed",

@@ -10,6 +10,7 @@ mod callers;
 mod draft;
 mod expressions;
 mod rate_limits;
+mod reports;
 mod tcp_routes;
 mod upstream_failures;
 
@@ -28,7 +29,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 22] = [
+const FEATURES: [Feature; 23] = [
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
     Feature { name: "costly route", one_in: 3, add: rate_limits::add_costly_route },
@@ -52,6 +53,8 @@ const FEATURES: [Feature; 22] = [
     Feature { name: "quorum loss policy", one_in: 6, add: accounts::fail_open },
     Feature { name: "overdrafts", one_in: 3, add: accounts::allow_overdrafts },
     Feature { name: "credit before overage", one_in: 3, add: accounts::spend_credit_before_overage },
+    // After the features that change all quotas, so that its own stay as they are.
+    Feature { name: "reports", one_in: 3, add: reports::add_reports },
     // The last one, because a later edit would drop its route.
     Feature { name: "connection limit", one_in: 3, add: tcp_routes::add_connection_limit },
 ];

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use config::node::NodeFile;
 
 use super::SimulatedCluster;
-use crate::machine::addresses::{ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, HostNumber, SECRET_FILE};
+use crate::machine::addresses::{
+    ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, HostNumber, QUOTA_SERVICE_PORT, SECRET_FILE,
+};
 use crate::setup::UPGRADE_FROM;
 
 /// The folder of node files.
@@ -47,6 +49,11 @@ impl SimulatedCluster {
         };
         let role = if non_voter.is_some() { "  role: non-voter\n" } else { "" };
         let name = non_voter.unwrap_or_else(|| format!("node-{number}"));
+        let quota_service = if self.plan.setup.has_reports() {
+            format!("quota_service: {{listen: \"127.0.0.{number}:{QUOTA_SERVICE_PORT}\", plaintext: true}}\n")
+        } else {
+            String::new()
+        };
         let workers = 1 + number % WORKERS_MAX;
 
         let text = format!(
@@ -61,6 +68,7 @@ impl SimulatedCluster {
              http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}, \
                trusted_proxies: [127.0.0.0/24]}}\n\
              admin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
+             {quota_service}\
              debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"
         );
 

@@ -142,6 +142,9 @@ pub async fn operate(operator: Operator) -> Ended {
     tokio::spawn(operator.clone().watch_listeners());
     tokio::spawn(operator.clone().use_tcp_route());
     tokio::spawn(operator.clone().init_wiped_nodes());
+    if operator.setup.has_reports() {
+        tokio::spawn(operator.clone().report_jobs());
+    }
     if operator.setup.gateway.iter().any(|revision| !revision.document.cached_upstreams().is_empty()) {
         tokio::spawn(operator.clone().purge_caches());
     }

@@ -18,6 +18,7 @@ use crate::invariant::grace_period::LEASE_EXPIRED_NS;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::revision::costs::{Bounds, scaled};
+use crate::revision::reported_quotas::is_reported;
 
 /// Larger than any amount, and safe to add up.
 pub const UNLIMITED: u128 = 1 << 100;
@@ -322,7 +323,7 @@ impl<'h> Key<'h> {
 
         let mut with_quota = gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
         let is_plain = with_quota.all(|revision| revision.is_plain(&bucket.quota));
-        if is_plain || !is_stable(history, quota) {
+        if is_plain || is_reported(&bucket.quota) || !is_stable(history, quota) {
             return None;
         }
 
