@@ -26,7 +26,7 @@
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices`, `plan_names` | queries for the admin API and for webhooks; how they show renamed plans |
-//! | `sweep` | expiry |
+//! | `sweep`, `retention` | expiry; what extends or shortens the time until then |
 
 pub(crate) mod absences;
 pub(crate) mod account;
@@ -69,6 +69,7 @@ pub(crate) mod receipts;
 pub(crate) mod references;
 mod replay;
 mod reports;
+pub(crate) mod retention;
 mod room;
 mod shares;
 mod slots;
@@ -172,6 +173,8 @@ pub struct Accounts {
     plan_names: PlanNames,
     /// Whether the rule of [`Feature::ClosedPeriodTerms`] applies. It is derived, and not stored.
     keeps_closed_terms: bool,
+    /// The same for the bound of the history, of [`Feature::UsageRetention`].
+    has_history_bound: bool,
 }
 
 impl Accounts {
@@ -188,6 +191,7 @@ impl Accounts {
     /// Must follow every change of the protocol, and a restoration.
     pub(crate) fn follow_protocol(&mut self, protocol: u16) {
         self.keeps_closed_terms = self.version > 0 && protocol.supports(Feature::ClosedPeriodTerms);
+        self.has_history_bound = self.version > 0 && protocol.supports(Feature::UsageRetention);
     }
 
     pub(crate) fn constrained_version(&self) -> u64 {
@@ -518,6 +522,8 @@ impl State {
             accounts.sweep_overrides();
             accounts.prune_timelines();
         }
+
+        self.retain_soft_limit_usage(&change.commands);
         outcomes
     }
 

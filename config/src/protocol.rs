@@ -37,6 +37,8 @@ features! {
     ClosedPeriodTerms: 12,
     /// A removed rate limit keeps the own limits that tenants had for it in the configuration.
     RemovedQuotaLimits: 12,
+    /// A tenant's own soft limit extends a quota's retention, and final accounts have a bound of their own.
+    UsageRetention: 12,
     /// One command books the costs of a report to the quota service, and stores its idempotency key.
     KeyedReports: 12,
     /// The revocations of an issuer are bound to its `iss` or its service, and outlast a change of its name.

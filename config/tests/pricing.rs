@@ -1,8 +1,9 @@
-//! Soft limits, overflow, lifted rate limits and renamed quotas: their canonical form, and their diagnostics.
+//! Soft limits, overflow, lifted rate limits and renamed quotas: their defaults, their canonical form, and their
+//! diagnostics.
 
 use quorumgate_config::diagnostic::render;
 use quorumgate_config::gateway::{self, GatewayConfiguration};
-use quorumgate_config::{export, schema};
+use quorumgate_config::{diff, edit, export, schema};
 
 const VALID: &str = r#"
 upstreams: {a: {endpoints: "http://a"}}
@@ -82,7 +83,6 @@ fn settings_that_usage_cannot_reach_are_warnings() {
     for (from, to, expected) in [
         ("period: year", "period: year, mode: shadow", "no effect with `mode: shadow`"),
         ("up_to: 19", "up_to: unlimited", "never exhausted"),
-        (" overflow_after: overage,", "", "with unspent credit is invoiced"),
         ("200%", "201%", "never reaches 201%"),
         ("{included: 9.5, up_to: 19}", "0", "never reaches 200%"),
         ("never,", "never, notify_final: true,", "`notify_final` has no effect"),
@@ -92,4 +92,115 @@ fn settings_that_usage_cannot_reach_are_warnings() {
         let shown = render("f", &text, &warnings);
         assert!(warnings.len() == 1 && shown.contains(expected), "expected {expected:?} in\n{shown}");
     }
+}
+
+fn selling(settings: &str, rest: &str) -> String {
+    format!(
+        "routes: []\nquotas:\n  credit: {{key: tenant, limit: 0, period: never}}\n  \
+         q: {{key: tenant, {settings}}}\n{rest}"
+    )
+}
+
+fn parse(text: &str) -> GatewayConfiguration {
+    gateway::parse(text).unwrap_or_else(|errors| panic!("{}", render("f", text, &errors))).value
+}
+
+const SOFT: &str = "limit: {included: 1, up_to: 9}";
+
+#[test]
+fn credit_pays_before_overage_and_for_no_crash_unless_the_file_says_otherwise() {
+    for (settings, pays_first, forgives) in [
+        ("", false, false),
+        ("overflow: credit", true, true),
+        ("overflow: credit, overflow_after: overage", false, true),
+        ("overflow: credit, on_crash: deduct", true, false),
+    ] {
+        let parsed = parse(&selling(&format!("{SOFT}, period: month, {settings}"), ""));
+
+        let stored = GatewayConfiguration::from_canonical_json(&parsed.to_canonical_json()).expect("valid");
+        let quota = stored.quota("q").expect("a quota");
+        assert_eq!((quota.spends_credit_before_overage(), quota.forgives_crashes()), (pays_first, forgives));
+        assert_eq!(parse(&export::to_yaml(&stored)), parsed, "{settings}");
+    }
+}
+
+#[test]
+fn invoiced_usage_is_kept_longer_unless_keep_periods_is_written() {
+    let soft = "{limits: {q: {included: 1, up_to: 9}}}";
+    for (settings, rest, kept) in [
+        ("limit: 9, period: month", String::new(), 1),
+        ("limit: 9, period: month, keep_periods: 1", String::new(), 1),
+        ("limit: {included: 1, up_to: 9}, period: month", String::new(), 13),
+        ("limit: 9, period: day, unit: EUR", String::new(), 62),
+        ("limit: 9, period: year, notify_final: true", String::new(), 2),
+        ("limit: 9, period: week", format!("plans: {{pro: {soft}}}"), 10),
+        ("limit: 9, period: hour", format!("tenants: {{acme: {soft}}}"), 72),
+        ("limit: 9, period: day, unit: EUR, keep_periods: 1", String::new(), 1),
+        ("limit: 9, period: day, unit: EUR, keep_periods: 5", String::new(), 5),
+        ("limit: 9, period: never, unit: EUR", String::new(), 1),
+    ] {
+        let parsed = parse(&selling(settings, &rest));
+
+        assert_eq!(parsed.quota("q").expect("a quota").kept_periods(), kept, "{settings}");
+        assert_eq!(
+            GatewayConfiguration::from_canonical_json(&parsed.to_canonical_json()).as_ref(),
+            Ok(&parsed)
+        );
+        assert_eq!(parse(&export::to_yaml(&parsed)), parsed, "{settings}");
+    }
+}
+
+#[test]
+fn a_fixed_window_of_money_gets_no_retention() {
+    let parsed = parse("routes: []\nquotas: {q: {key: address, unit: EUR, limit: 9, period: day}}");
+
+    assert_eq!(parsed.quotas[0].keep_periods, None);
+}
+
+#[test]
+fn a_revision_without_the_billing_defaults_keeps_its_meaning_as_yaml() {
+    let flow = selling(&format!("{SOFT}, period: month, overflow: credit"), "# A comment.");
+    let block = format!(
+        "routes: []\nquotas:\n  credit: {{key: tenant, limit: 0, period: never}}\n  \
+         q:\n    # A comment.\n    key: tenant\n    {SOFT}\n    period: month\n    overflow: credit\n"
+    );
+    let multiline = flow.replace("q: {", "q: {\n    ");
+
+    for text in [flow, block, multiline] {
+        let stored = parse(&text).without_billing_defaults(&text);
+        let json = stored.to_canonical_json();
+        assert!(
+            !["on_crash", "overflow_after", "keep_periods"].iter().any(|key| json.contains(key)),
+            "{json}"
+        );
+
+        let edited = edit::spell_out_billing(&text, &stored).expect("it is plain");
+        assert!(edited.contains("# A comment."), "{edited}");
+        for yaml in [edited.into_owned(), export::to_yaml(&stored)] {
+            let mut parsed = parse(&yaml);
+            parsed.copy_omitted_billing_keys(&stored);
+            assert_eq!(parsed, stored, "{yaml}");
+        }
+    }
+}
+
+#[test]
+fn billing_defaults_that_take_effect_are_differences() {
+    let text = selling(&format!("{SOFT}, period: month, overflow: credit"), "");
+    let parsed = parse(&text);
+    let stored = parsed.without_billing_defaults(&text);
+    let shown = edit::spell_out_billing(&text, &stored).expect("it is plain");
+
+    let mut found = diff::differences(&shown, &text).expect("YAML");
+    diff::add_billing_differences(&stored, &parsed, &mut found);
+
+    let line = |it: diff::Difference| format!("{} {} {}", it.path, it.before.unwrap(), it.after.unwrap());
+    assert_eq!(
+        Vec::from_iter(found.into_iter().map(line)),
+        [
+            "quotas.q.on_crash deduct forgive",
+            "quotas.q.overflow_after overage included",
+            "quotas.q.keep_periods 1 13"
+        ]
+    );
 }

@@ -21,7 +21,7 @@ gateway:
     issuers: {dev: {issuer: dev, audiences: [api], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}}
     quotas:
       team: {key: tenant, limit: 1000, period: month, on_crash: forgive}
-      monthly: {key: tenant, limit: 100, period: month, overflow: credit}
+      monthly: {key: tenant, limit: 100, period: month, overflow: credit, on_crash: deduct}
       credit: {key: tenant, limit: 900, period: never}
     routes:
       - name: team

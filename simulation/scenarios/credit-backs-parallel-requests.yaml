@@ -22,7 +22,7 @@ gateway:
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}
     issuers: {dev: {issuer: dev, audiences: [api], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}}
     quotas:
-      monthly: {key: tenant, limit: 150, period: month, overflow: credit}
+      monthly: {key: tenant, limit: 150, period: month, overflow: credit, on_crash: deduct}
       credit: {key: tenant, limit: 100000, period: never, on_crash: deduct}
     tenants: {globex: {limits: {credit: 300}}, initech: {limits: {monthly: 1000}}}
     routes:

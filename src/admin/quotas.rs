@@ -141,7 +141,7 @@ pub async fn void(
     };
 
     let mut warnings = Vec::from_iter(warnings::kept_after_void(&grant));
-    warnings.extend(warnings::unreported_before_void(&accounts, &grant));
+    warnings.extend(warnings::unreported_before_void(&admin.replica.view(), &accounts, &grant));
 
     let amount = |scaled| grant.quota.unit.unscale(scaled).to_string();
     Ok(Json(GrantVoided {
@@ -284,7 +284,6 @@ async fn commit(
     {
         warnings.extend(warnings::spent_at_once(&grant, before));
     }
-    warnings.extend(warnings::credit_after_overage(&admin.replica.view(), &accounts, &row));
     warnings.extend(warnings::no_effect(&admin.replica.view(), &row));
 
     Ok(Json(QuotaAdjusted {

@@ -1,6 +1,7 @@
 //! `quorumgate plan` and `quorumgate apply`: previews and applies a gateway configuration.
 
 mod if_changed;
+mod older_nodes;
 mod stored_files;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use gateway_io::os::signals;
 use http::StatusCode;
 use loader::input::Input;
 use loader::{LoadError, Loaded, load, load_input};
-use router::content_id::content_id;
+use router::content_id::content_id_of_files;
 
 use super::client::{self, AdminAddress, AdminArgs, CHANGE_TIMEOUT, print_reply};
 use super::input::OverlayArgs;
@@ -236,7 +237,8 @@ impl Apply {
         if !self.source.deny_warnings {
             return Ok(());
         }
-        let reply = client::send(self.admin.address, &api::config::plan(source), CHANGE_TIMEOUT).await;
+        let sent = older_nodes::adapt(self.admin.address, source).await;
+        let reply = client::send(self.admin.address, &api::config::plan(&sent), CHANGE_TIMEOUT).await;
         deny_warnings(source, &reply.map_err(ApplyError::NotSent)?.value)
     }
 
@@ -260,7 +262,9 @@ impl Apply {
             let initial = if is_empty { self.initial.as_deref() } else { None };
             let reports_drift = self.report_drift && initial.is_none();
             let source_id = match &loaded {
-                Ok(loaded) if reports_drift => Some(content_id(&loaded.source.document)),
+                Ok(Loaded { source, .. }) if reports_drift => {
+                    Some(content_id_of_files(&source.document, source.text.as_deref()))
+                }
                 _ => None,
             };
 
@@ -330,7 +334,8 @@ pub fn read_configuration(path: &Path, overlays: &OverlayArgs) -> Result<ConfigS
 
 async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<ExitCode, CommandError> {
     let source = args.load_for(node).await?.print_warnings();
-    let reply = client::send(node, &api::config::plan(&source), CHANGE_TIMEOUT).await?;
+    let sent = older_nodes::adapt(node, &source).await;
+    let reply = client::send(node, &api::config::plan(&sent), CHANGE_TIMEOUT).await?;
     if args.deny_warnings {
         deny_warnings(&source, &reply.value)?;
     }
@@ -483,7 +488,9 @@ pub async fn apply(
     source: &ConfigSource,
     options: &ChangeArgs,
 ) -> Result<ApplyOutcome, CommandError> {
-    send(node.into(), &api::config::apply(source, options.to_options())).await
+    let node = node.into();
+    let source = older_nodes::adapt(node, source).await;
+    send(node, &api::config::apply(&source, options.to_options())).await
 }
 
 /// Sends a call that changes the configuration, and prints the cluster's warnings. An error says whether the

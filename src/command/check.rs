@@ -7,10 +7,7 @@ use std::process::ExitCode;
 
 use auth::tls::files::CertificateStore;
 use cluster::credentials;
-use config::cost::Cost;
 use config::diagnostic::{Severity, render, render_at};
-use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
-use config::ids::QuotaName;
 use config::suppression::{self, Suppressions};
 use loader::input::Input;
 use loader::validation::{self, Secrets};
@@ -97,41 +94,9 @@ fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation
     }
 
     match validation::validate(&name, &folder, &text, secrets) {
-        Ok((source, mut warnings)) => {
-            warnings += &crash_warnings(&name, &text, &source.document);
-            Validation::Valid { warnings: skipped + &warnings }
-        }
+        Ok((_, warnings)) => Validation::Valid { warnings: skipped + &warnings },
         Err(errors) => Validation::Invalid { errors: format!("{skipped}{errors}") },
     }
-}
-
-/// Rendered warnings for the money quotas that overflow into credit, and deduct after a crash by default.
-fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> String {
-    const MESSAGE: &str = "a crash deducts the reservations of open requests from this quota, so its credit \
-                           pays sooner; set `on_crash: forgive`, or `on_crash: deduct` to accept that";
-    let suppressions = Suppressions::read(text, &document.routes);
-    let written = quotas_with_written_deduct(text);
-
-    let mut warnings = String::new();
-    for quota in &document.quotas {
-        if !quota.unit.is_money() || quota.overflow.is_none() || !has_reservations(document, &quota.name) {
-            continue;
-        }
-        if quota.forgives_crashes() || written.contains(&quota.name.to_string()) {
-            continue;
-        }
-
-        let path = format!("quotas.{}.overflow", quota.name);
-        if let Some(message) = suppressions.label(&path, MESSAGE) {
-            warnings += &render_at(name, text, Severity::Warning, &path, &message);
-        }
-    }
-    warnings
-}
-
-fn has_reservations(document: &GatewayConfiguration, quota: &QuotaName) -> bool {
-    let mut charges = document.routes.iter().flat_map(|route| &route.charges);
-    charges.any(|charge| charge.quota == *quota && matches!(charge.cost, Cost::Late(_) | Cost::Metered))
 }
 
 fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validation {
@@ -241,30 +206,5 @@ mod tests {
 
         std::fs::write(data.join("identity"), "").expect("a file");
         assert_eq!(nested_data_warning(data), None);
-    }
-
-    #[test]
-    fn a_budget_with_credit_gets_a_warning_unless_on_crash_is_written() {
-        let late = "{reserve: 1, settle: {header: x-cost}}";
-        for (unit, cost, setting, warns) in [
-            ("USD", late, "", true),
-            ("USD", late, ", on_crash: deduct", false),
-            ("USD", late, ", on_crash: forgive", false),
-            ("USD", "1", "", false),
-            ("requests", late, "", false),
-        ] {
-            let text = format!(
-                "upstreams: {{app: {{endpoints: ['http://127.0.0.1:1']}}}}\n\
-                 routes: [{{name: api, match: {{path: /}}, upstream: app, access: public, \
-                 quotas: [{{quota: budget, cost: {cost}}}]}}]\n\
-                 quotas:\n  \
-                 budget: {{key: all, unit: {unit}, limit: 5, period: month, overflow: credit{setting}}}\n  \
-                 credit: {{key: all, unit: {unit}, limit: 0, period: never}}\n"
-            );
-            let document = config::gateway::parse(&text).expect("a valid configuration").value;
-
-            let warnings = crash_warnings("gateway.yaml", &text, &document);
-            assert_eq!(warnings.contains("pays sooner"), warns, "{text}");
-        }
     }
 }

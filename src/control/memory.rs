@@ -64,15 +64,16 @@ impl StateSize {
             + accounts.adjustment_capacity().used * GRANT_BYTES
             + accounts.fixed_window_capacity().used * OPEN_ROW_BYTES;
 
-        let stored_usage =
-            accounts.open_row_count() * OPEN_ROW_BYTES + accounts.final_row_count() * FINAL_ROW_BYTES;
+        // The rows of keys that were used in few periods are larger, because each key's label is stored once.
+        let final_rows = accounts.final_row_bytes().max(accounts.final_row_count() * FINAL_ROW_BYTES);
+        let stored_usage = accounts.open_row_count() * OPEN_ROW_BYTES + final_rows;
 
         // A tenant of API keys needs no record.
         let customers = Customers { tenants: tenants.max(view.keyring.tenant_count() as u64), api_keys };
         let mut projected_usage = 0;
         for quota in configuration.quotas.iter().filter(|quota| quota.records_usage()) {
             let keys = customers.keys_in(quota).max(active_keys.with_parts(&quota.key));
-            projected_usage += keys * history_bytes(quota);
+            projected_usage += keys * history_bytes(quota, accounts.kept_periods_under(configuration, quota));
         }
 
         Self { current_bytes: without_usage + stored_usage, projected_bytes: without_usage + projected_usage }
@@ -111,11 +112,11 @@ impl Customers {
 }
 
 /// The rows of one key that is used in every period.
-fn history_bytes(quota: &Quota) -> u64 {
+fn history_bytes(quota: &Quota, kept_periods: u32) -> u64 {
     if quota.period == Some(PeriodKind::Never) {
         return OPEN_ROW_BYTES;
     }
-    OPEN_ROW_BYTES + u64::from(quota.keep_periods) * FINAL_ROW_BYTES
+    OPEN_ROW_BYTES + u64::from(kept_periods) * FINAL_ROW_BYTES
 }
 
 /// How many keys have usage in each calendar quota. This finds the keys that have no record, such as the
@@ -218,6 +219,7 @@ mod tests {
             ("{key: tenant, limit: 9, period: month, keep_periods: 12}", 3 * year),
             ("{key: [tenant, route], limit: 9, period: month, keep_periods: 12}", 3 * year),
             ("{key: all, limit: 9, period: month, keep_periods: 12}", year),
+            ("{key: all, unit: EUR, limit: 9, period: month}", year + FINAL_ROW_BYTES),
             ("{key: tenant, limit: 9, period: never}", 3 * OPEN_ROW_BYTES),
             ("{key: address, limit: 9, period: day}", 0),
             ("{key: tenant, limit: 9/s}", 0),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use api::config::{APPLY_CONFIG, ChangeOptions, ConfigSource, REPORT_SOURCE, SourceReport};
 use config::gateway::GatewayConfiguration;
-use router::content_id::content_id;
+use router::content_id::content_id_of_files;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::AdminError;
@@ -35,6 +35,9 @@ pub struct Base {
     pub contracts: Vec<String>,
     pub content_id: Option<String>,
     pub warnings: String,
+    /// The same files without the billing defaults, if they rely on any. A cluster that has accepted the files
+    /// in that form keeps it until they change, so that upgrading the controller changes no bill.
+    pub without_billing_defaults: Option<Arc<Self>>,
 }
 
 #[derive(Clone, Debug)]
@@ -55,7 +58,7 @@ pub fn read(path: &Path) -> Result<Option<Base>, ControllerError> {
         Err(error) if error.is_empty_directory() => return Ok(None),
         loaded => loaded?,
     };
-    let ConfigSource { document, contracts, .. } = source;
+    let ConfigSource { document, text, contracts } = source;
 
     let routes = document.route_names().map(|name| name.as_str());
     let upstreams = document.upstreams.iter().map(|upstream| upstream.name.as_str());
@@ -66,7 +69,18 @@ pub fn read(path: &Path) -> Result<Option<Base>, ControllerError> {
     {
         return Err(ControllerError::ReservedName(name.to_owned()));
     }
-    Ok(Some(Base { content_id: Some(content_id(&document)), document, contracts, warnings }))
+
+    let content_id = Some(content_id_of_files(&document, text.as_deref()));
+    let earlier = text.map(|text| document.without_billing_defaults(&text)).filter(|it| *it != document);
+    let without_billing_defaults = earlier.map(|document| {
+        Arc::new(Base {
+            document,
+            contracts: contracts.clone(),
+            content_id: content_id.clone(),
+            ..Base::default()
+        })
+    });
+    Ok(Some(Base { document, contracts, content_id, warnings, without_billing_defaults }))
 }
 
 impl Files {
@@ -94,7 +108,9 @@ impl Files {
         let known =
             self.base().into_iter().chain(in_use).find(|base| base.content_id.as_deref() == active_id);
         if let Some(known) = known {
-            return Some(Arc::clone(known));
+            let earlier = known.without_billing_defaults.as_ref();
+            let earlier = earlier.filter(|base| base.document.has_billing_settings_of(active));
+            return Some(Arc::clone(earlier.unwrap_or(known)));
         }
 
         let document = kubernetes::base_of(active.clone());
@@ -270,6 +286,21 @@ routes:
             std::fs::write(folder.path().join("gateway.yaml"), yaml).expect("written");
 
             assert_eq!(read(folder.path()).is_ok(), is_safe, "{host}");
+        }
+    }
+
+    #[test]
+    fn unchanged_files_keep_the_billing_settings_with_which_the_cluster_accepted_them() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let yaml = "routes: []\nquotas: {q: {key: tenant, unit: EUR, limit: 9, period: month}}";
+        std::fs::write(folder.path().join("gateway.yaml"), yaml).expect("written");
+        let base = Arc::new(read(folder.path()).expect("valid").expect("a base"));
+        let files = Files::Valid { base: Arc::clone(&base), was_active: false };
+
+        for active in [base.document.without_billing_defaults(yaml), base.document.clone()] {
+            let accepted = files.accepted(None, base.content_id.as_deref(), &active).expect("a base");
+
+            assert_eq!(accepted.document, active);
         }
     }
 

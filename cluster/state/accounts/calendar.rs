@@ -98,6 +98,7 @@ impl Accounts {
         self.sweep.final_until = self.sweep.final_until.min(to);
         self.holders.set_back(to);
         self.quotas.set_back(to);
+        self.end_eviction();
         self.note_set_back();
         self.large_draws_from = self.large_draws_from.map(|from| from.min(to + 1));
 

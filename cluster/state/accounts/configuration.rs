@@ -59,7 +59,7 @@ impl State {
             }
             quota.forgives_crashes() && !deducting.iter().any(|name| name == quota.name.as_str())
         };
-        self.accounts_mut().set_quotas(&quotas_with_accounts(active), forgives);
+        self.accounts_mut().set_quotas(active, forgives);
     }
 
     /// Visits only the tenants whose settings have changed. `before` has the quotas before the change.
@@ -127,14 +127,18 @@ impl State {
 }
 
 impl Accounts {
-    /// Makes `active` the set of active quotas.
-    fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>, forgives: impl Fn(&Quota) -> bool) {
+    /// Makes the quotas of `configuration` the active ones.
+    fn set_quotas(&mut self, configuration: &GatewayConfiguration, forgives: impl Fn(&Quota) -> bool) {
+        let active = quotas_with_accounts(configuration);
         let minute = self.calendar.minute;
         let is_before_billing = self.old_rules().before_billing();
-        for (id, configured) in active {
+        for (id, configured) in &active {
             // The definition is part of the digest, and has only ever stored `forgive`.
             let on_crash = forgives(configured).then_some(OnCrash::Forgive);
-            let definition = Quota { on_crash, ..Quota::clone(configured) };
+            // It has never stored a `keep_periods` of 1 either.
+            let kept_periods = self.kept_periods_under(configuration, configured);
+            let keep_periods = if kept_periods == 1 { None } else { Some(kept_periods) };
+            let definition = Quota { on_crash, keep_periods, ..Quota::clone(configured) };
 
             match self.quotas.get_mut(*id) {
                 Some(quota) if quota.is_removed() => {

@@ -48,7 +48,7 @@ impl FixedWindows {
 impl Accounts {
     /// How full the table of fixed windows is, and which owner has the most.
     pub fn fixed_window_capacity(&self) -> Usage {
-        self.capacity_of(&self.fixed_windows.store)
+        self.capacity_of(&self.fixed_windows.store, self.fixed_windows.store.room())
     }
 
     /// Whether no node with a current replica admits requests to this fixed window.

@@ -8,6 +8,8 @@ use super::Accounts;
 use super::account::Account;
 use super::block::{Block, Row};
 use super::ids::{AccountId, Minute, PeriodId};
+use super::notices::EventState;
+use super::quotas::AccountQuota;
 use super::sweep::UNANNOUNCED_RETENTION;
 use crate::ids::Key;
 use crate::paged::Paged;
@@ -115,14 +117,30 @@ pub(super) fn ids_in((first, block): &(AccountId, Block)) -> impl Iterator<Item 
 
 impl Accounts {
     /// Stores a settled account, in the history if nothing is left to do for it.
-    pub(super) fn save_settled(&mut self, id: AccountId, account: Account) {
-        let is_at_rest = self.is_final(id) && !account.is_notice_pending() && self.pledges.get(id).is_none();
+    pub(super) fn save_settled(&mut self, id: AccountId, mut account: Account) {
+        let stays_for_webhook = account.is_notice_pending() && !self.postpones_webhooks(id);
+        let is_at_rest = self.is_final(id) && !stays_for_webhook && self.pledges.get(id).is_none();
         if !self.old_rules().before_account_history() && is_at_rest {
+            // The event becomes due again when the account is unpacked.
+            if account.details().events.is_final_due() {
+                account.details_mut().events.finalized = EventState::Idle;
+            }
             self.history_sweep.packed_until = self.history_sweep.packed_until.max(self.settled_until());
             self.store.pack(id, &account);
         } else {
             self.store.set(id, account);
         }
+    }
+
+    /// Whether an account is packed although a webhook is due for it. Otherwise, a receiver that is down would
+    /// keep the accounts of all kept periods open.
+    fn postpones_webhooks(&self, id: AccountId) -> bool {
+        let precedes_previous_period = |quota: &AccountQuota| {
+            quota.bounds(id).has_ended_by(quota.start_of_past_period(self.calendar.minute, 1))
+        };
+        self.has_history_bound
+            && self.store.pending_notice_count() > PENDING_NOTICES_MAX
+            && self.quotas.get(id.key.limit).is_some_and(precedes_previous_period)
     }
 
     /// Whether the calendar was set back so far that the history may have accounts that are no longer final.
@@ -157,14 +175,18 @@ impl Accounts {
         if std::mem::take(&mut self.replay.horizon.awaits_history) {
             self.history_sweep.packed_until = self.history_sweep.packed_until.min(self.settled_until());
         }
+        self.plan_eviction();
     }
 
-    /// Drops the expired rows, and updates the standing. Removes and returns the rows that must be open again.
+    /// Drops the expired and evicted rows, and updates the standing. Removes and returns the rows that must be open again.
     fn sweep_block(&mut self, first: AccountId, block: &Block) -> Vec<Row> {
         let Some(quota) = self.quotas.get(first.key.limit) else {
             self.store.replace_block(first, block.standing, Vec::new());
             return Vec::new();
         };
+
+        let lacks_room = self.lacks_history_room(first.key, block.standing);
+        let evicted_until = if lacks_room { quota.schedule.retention.evicted_until } else { 0 };
 
         let mut kept = Vec::new();
         let mut reopened = Vec::new();
@@ -176,7 +198,7 @@ impl Accounts {
             let lacks_webhook = quota.definition.notify_final && !row.is_announced;
             let can_announce = lacks_webhook && self.store.pending_notice_count() < PENDING_NOTICES_MAX;
             let grace = if lacks_webhook { UNANNOUNCED_RETENTION } else { 0 };
-            let expired_until = quota.schedule.kept_after.saturating_sub(grace);
+            let expired_until = quota.schedule.kept_after.saturating_sub(grace).max(evicted_until);
 
             if can_announce || lacks_terms || !bounds.has_ended_by(self.settled_until()) {
                 reopened.push(row);
@@ -187,12 +209,19 @@ impl Accounts {
             }
         }
 
+        let oldest_spared = kept.first().filter(|_| lacks_room);
+        let spared_end =
+            oldest_spared.and_then(|row| quota.bounds(AccountId { period: row.period, ..first }).end());
+
         let standing = self.standing(quota, first.key, &block.label);
         if standing != block.standing || kept.len() != usize::from(block.row_count) {
             self.store.replace_block(first, standing, kept);
         }
         if let Some(end) = deleted_until {
             self.record_deletion(first.key.limit, end);
+        }
+        if let Some(end) = spared_end {
+            self.note_spared(first.key.limit, end);
         }
         reopened
     }

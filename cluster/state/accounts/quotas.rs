@@ -13,6 +13,7 @@ use super::billing_terms::Terms;
 use super::ids::{Minute, PeriodId};
 use super::overrides::Overrides;
 use super::references::{Amounts, References};
+use super::retention::Retention;
 use crate::digest::Digester;
 use crate::ids::LimitId;
 use crate::layouts::quota::QuotaHistoryV1;
@@ -34,6 +35,7 @@ pub(crate) struct Schedule {
     pub moved_length_max: Minute,
     /// The latest end of a period of which an account was deleted.
     pub deleted_until: Minute,
+    pub retention: Retention,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,11 +157,7 @@ impl AccountQuota {
         });
         self.schedule.current = current.collect();
 
-        let mut oldest = self.period_at(minute, Cycle::default());
-        for _ in 0..self.definition.keep_periods {
-            oldest = self.period_at(oldest.start.saturating_sub(1), Cycle::default());
-        }
-        self.schedule.kept_after = oldest.start;
+        self.schedule.kept_after = self.start_of_past_period(minute, self.definition.kept_periods());
     }
 
     /// After the calendar was set back to `minute`: replaces the periods that have not begun.
@@ -239,6 +237,7 @@ impl Quotas {
             let Schedule { current, kept_after, removed_at, .. } = &quota.schedule;
             into.number(id.0).number(quota.default_amounts.limit).number(quota.overrides.digest);
             into.unless_default(&QuotaHistoryV1::from(&quota.schedule));
+            into.unless_default(&quota.schedule.retention);
             into.number((*kept_after).into()).number(removed_at.map_or(u64::MAX, u64::from));
             into.number(current.iter().fold(0, |sum: u64, period| sum.wrapping_add(period.to_bits())));
             if let Some(references) = &quota.references {

@@ -84,14 +84,21 @@ impl Room {
 
     /// Whether `key` may open another account.
     pub fn admits(&self, key: Key, standing: Standing) -> bool {
-        let held = share_owner(key).map_or_default(|owner| self.held(owner));
+        self.is_exempt(key, standing) || self.is_within(key, self.limit)
+    }
+
+    /// Whether another account of `key` would not count against the bound.
+    pub fn is_exempt(&self, key: Key, standing: Standing) -> bool {
         match standing {
             Standing::Known => true,
-            Standing::OfKnownTenant if held.of_known_tenant < KNOWN_TENANT_ALLOWANCE => true,
-            Standing::OfKnownTenant | Standing::Unknown => {
-                is_within_share(held.counted(), self.used, self.limit)
-            }
+            Standing::OfKnownTenant => self.held_with(key).of_known_tenant < KNOWN_TENANT_ALLOWANCE,
+            Standing::Unknown => false,
         }
+    }
+
+    /// Whether the owner of `key` is within its share of `limit`.
+    pub fn is_within(&self, key: Key, limit: u64) -> bool {
+        is_within_share(self.held_with(key).counted(), self.used, limit)
     }
 
     /// Counts `accounts` more accounts of `key`, or fewer if the number is negative.
@@ -120,6 +127,10 @@ impl Room {
         } else {
             self.large_owners.remove(&owner);
         }
+    }
+
+    fn held_with(&self, key: Key) -> Held {
+        share_owner(key).map_or_default(|owner| self.held(owner))
     }
 
     fn held(&self, owner: u64) -> Held {

@@ -11,6 +11,7 @@ use super::history::HistorySweep;
 use super::ids::AccountId;
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
+use super::retention::Retention;
 use crate::ids::LimitId;
 use crate::layouts::account::{AccountV1, BillingV1};
 use crate::layouts::accounts_parts::{AccountsHeadV1, AccountsPartV1};
@@ -119,6 +120,8 @@ impl Accounts {
         let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
         let definition = AccountsPartV1::Quota(id, json, (&quota.schedule).into());
         let history = AccountsPartV1::QuotaHistory(id, (&quota.schedule).into());
+        let retention = Some(quota.schedule.retention).filter(|retention| *retention != Retention::default());
+        let retention = retention.map(|retention| AccountsPartV1::Retention(id, retention));
 
         let overrides = quota.overrides.iter().map(|(hash, tenant)| (*hash, tenant.into(), tenant.into()));
         let overrides = in_parts(overrides, PART_MAX).map(move |list| AccountsPartV1::OverridesV2(id, list));
@@ -127,7 +130,7 @@ impl Accounts {
         let closed = with_closed
             .map(move |(hash, tenant)| AccountsPartV1::ClosedPeriods(id, *hash, tenant.closed.clone()));
 
-        [definition, history].into_iter().chain(overrides).chain(closed)
+        [definition, history].into_iter().chain(retention).chain(overrides).chain(closed)
     }
 
     /// A quota that cannot be restored is skipped. The snapshot's digest then does not match.
@@ -154,6 +157,11 @@ impl Accounts {
             AccountsPartV1::QuotaHistory(id, history) => {
                 if let Some(quota) = self.quotas.get_mut(id) {
                     history.restore_into(&mut quota.schedule);
+                }
+            }
+            AccountsPartV1::Retention(id, retention) => {
+                if let Some(quota) = self.quotas.get_mut(id) {
+                    quota.schedule.retention = retention;
                 }
             }
             AccountsPartV1::OverridesV2(id, overrides) => {

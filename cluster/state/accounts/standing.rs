@@ -13,6 +13,7 @@ use world::bounds::SizeBound;
 use super::Accounts;
 use super::label::Label;
 use super::quotas::AccountQuota;
+use super::room::Room;
 use crate::State;
 use crate::ids::Key;
 use crate::keyring::Keyring;
@@ -104,8 +105,22 @@ impl Accounts {
             return self.fixed_windows.store.room().admits(key, Standing::Unknown);
         }
 
-        self.store.room().admits(key, Standing::Unknown)
+        self.admits(key, Standing::Unknown)
             || quota.is_some_and(|quota| self.has_room_in_full_table(quota, key, &label()))
+    }
+
+    /// What counts against the bound of the table of accounts.
+    pub(super) fn account_room(&self) -> &Room {
+        if self.has_history_bound { self.store.open_room() } else { self.store.room() }
+    }
+
+    #[inline]
+    fn admits(&self, key: Key, standing: Standing) -> bool {
+        if self.has_history_bound {
+            self.store.admits(key, standing)
+        } else {
+            self.store.room().admits(key, standing)
+        }
     }
 
     #[cold]
@@ -114,7 +129,7 @@ impl Accounts {
         if self.old_rules().before_account_history() {
             return false;
         }
-        if self.store.room().admits(key, self.standing(quota, key, label)) {
+        if self.admits(key, self.standing(quota, key, label)) {
             return true;
         }
 

@@ -18,6 +18,13 @@ use crate::paged::Paged;
 
 /// No unknown key is admitted once this many accounts count against the bound.
 const ACCOUNTS_MAX: usize = 1 << 22;
+/// The history has room for this many rows per account of that bound, which take about the same memory.
+const HISTORY_ROWS_PER_ACCOUNT: u64 = 8;
+/// A block takes the room of this many rows besides its own.
+const BLOCK_OVERHEAD_ROWS: i64 = 4;
+/// Eviction takes time, and spares the previous period. If the history still reaches this multiple of its
+/// bound, unknown keys are rejected.
+const HISTORY_OVERRUN_MAX: u64 = 2;
 /// Pages are small, because each log entry copies those that it changes.
 const PAGES: usize = 1 << 15;
 const NOTICE_PAGES: usize = 1 << 10;
@@ -27,7 +34,13 @@ pub(crate) struct Store {
     open: Paged<AccountId, Account>,
     /// It has as many pages as `open`, so both are in the same order.
     history: History,
+    /// Of open and packed accounts together, which share one bound before protocol 12.
     room: Room,
+    open_room: Room,
+    /// In rows.
+    history_room: Room,
+    /// The rows that the keys of each quota take in the history, apart from known keys.
+    bounded_history: BTreeMap<LimitId, u64>,
     /// Open and packed accounts.
     by_quota: BTreeMap<LimitId, u64>,
     /// The accounts for which a webhook is due. They are all open.
@@ -49,6 +62,9 @@ impl Store {
             open: Paged::new(PAGES),
             history: History::new(PAGES),
             room: Room::new(accounts_max),
+            open_room: Room::new(accounts_max),
+            history_room: Room::new(accounts_max * HISTORY_ROWS_PER_ACCOUNT),
+            bounded_history: BTreeMap::new(),
             by_quota: BTreeMap::new(),
             pending_notices: Paged::new(NOTICE_PAGES),
             pending_notice_count: 0,
@@ -58,6 +74,25 @@ impl Store {
 
     pub fn room(&self) -> &Room {
         &self.room
+    }
+
+    pub fn open_room(&self) -> &Room {
+        &self.open_room
+    }
+
+    pub fn history_room(&self) -> &Room {
+        &self.history_room
+    }
+
+    pub fn bounded_history_by_quota(&self) -> impl Iterator<Item = (LimitId, u64)> {
+        self.bounded_history.iter().map(|(quota, rows)| (*quota, *rows))
+    }
+
+    /// Whether `key` may open another account, from protocol 12 on.
+    pub fn admits(&self, key: Key, standing: Standing) -> bool {
+        let history_max = HISTORY_OVERRUN_MAX * self.history_room.limit();
+        self.open_room.is_exempt(key, standing)
+            || (self.open_room.admits(key, standing) && self.history_room.is_within(key, history_max))
     }
 
     pub fn history(&self) -> &History {
@@ -185,12 +220,12 @@ impl Store {
             Some(before) => {
                 self.digest = self.digest.wrapping_sub(before.digest(id));
                 if before.standing != standing {
-                    self.room.count(id.key, before.standing, -1);
-                    self.room.count(id.key, standing, 1);
+                    self.count_open(id.key, standing, 1);
+                    self.count_open(id.key, before.standing, -1);
                 }
             }
             None => {
-                self.count(id.key, standing, 1);
+                self.count_open(id.key, standing, 1);
                 self.remove_packed(id);
             }
         }
@@ -209,7 +244,7 @@ impl Store {
     pub fn remove(&mut self, id: AccountId) {
         let Some(account) = self.open.remove(&id) else { return };
         self.digest = self.digest.wrapping_sub(account.digest(id));
-        self.count(id.key, account.standing, -1);
+        self.count_open(id.key, account.standing, -1);
         if self.pending_notices.remove(&id).is_some() {
             self.pending_notice_count -= 1;
         }
@@ -243,7 +278,7 @@ impl Store {
     /// Replaces a block with as many blocks as `rows` need. They keep its label.
     pub fn replace_block(&mut self, first: AccountId, standing: Standing, mut rows: Vec<Row>) {
         let Some(old) = self.history.remove(first) else { return };
-        self.count(first.key, old.standing, -i64::from(old.row_count));
+        self.count_block(first.key, &old, -1);
 
         while let Some(row) = rows.first() {
             let first = AccountId { period: row.period, ..first };
@@ -255,17 +290,26 @@ impl Store {
 
     /// None of its accounts may be stored yet.
     pub fn insert_block(&mut self, first: AccountId, block: Block) {
-        self.count(first.key, block.standing, block.row_count.into());
+        self.count_block(first.key, &block, 1);
         self.history.insert(first, block);
     }
 
-    fn count(&mut self, key: Key, standing: Standing, accounts: i64) {
+    fn count_open(&mut self, key: Key, standing: Standing, accounts: i64) {
         self.room.count(key, standing, accounts);
+        self.open_room.count(key, standing, accounts);
+        add_to(&mut self.by_quota, key.limit, accounts);
+    }
 
-        let count = self.by_quota.entry(key.limit).or_default();
-        *count = count.checked_add_signed(accounts).expect("a removed account was counted");
-        if *count == 0 {
-            self.by_quota.remove(&key.limit);
+    /// - `sign`: 1 for an added block, and -1 for a removed one.
+    fn count_block(&mut self, key: Key, block: &Block, sign: i64) {
+        let accounts = sign * i64::from(block.row_count);
+        self.room.count(key, block.standing, accounts);
+        add_to(&mut self.by_quota, key.limit, accounts);
+
+        let rows = accounts + sign * BLOCK_OVERHEAD_ROWS;
+        self.history_room.count(key, block.standing, rows);
+        if block.standing != Standing::Known {
+            add_to(&mut self.bounded_history, key.limit, rows);
         }
     }
 
@@ -276,7 +320,7 @@ impl Store {
         let mut pending = 0;
         for (id, account) in self.open.iter() {
             recounted.digest = recounted.digest.wrapping_add(account.digest(*id));
-            recounted.count(id.key, account.standing, 1);
+            recounted.count_open(id.key, account.standing, 1);
             pending += usize::from(account.is_notice_pending());
         }
         for (first, block) in self.history.blocks_after(None) {
@@ -288,11 +332,23 @@ impl Store {
         assert_eq!(recounted.history.totals(), self.history.totals(), "blocks are counted");
         assert_eq!(recounted.by_quota, self.by_quota, "accounts are counted by quota");
         assert_eq!(recounted.room, self.room, "accounts are counted by owner");
+        assert_eq!(recounted.open_room, self.open_room, "open accounts are counted by owner");
+        assert_eq!(recounted.history_room, self.history_room, "the history is counted by owner");
+        assert_eq!(recounted.bounded_history, self.bounded_history, "the history is counted by quota");
         assert_eq!(pending, self.pending_notices.iter().count(), "pending notices are indexed");
         assert_eq!(pending as u64, self.pending_notice_count, "pending notices are counted");
 
         let positions: Vec<_> = self.ids_after(None, |_| true).map(|id| self.position(id)).collect();
         assert!(positions.is_sorted_by(|a, b| a < b), "an account is stored once");
         assert_eq!(positions.len() as u64, self.total(), "accounts are counted");
+    }
+}
+
+/// A count that reaches 0 is removed.
+fn add_to(counts: &mut BTreeMap<LimitId, u64>, quota: LimitId, change: i64) {
+    let count = counts.entry(quota).or_default();
+    *count = count.checked_add_signed(change).expect("a removed account was counted");
+    if *count == 0 {
+        counts.remove(&quota);
     }
 }

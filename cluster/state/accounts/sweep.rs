@@ -131,7 +131,7 @@ impl Accounts {
             Some(end) => {
                 // An undelivered webhook for the final bill extends the retention, unless room is short.
                 let waits_for_webhook =
-                    account.details().events.is_final_due() && !self.store.room().is_half_full();
+                    account.details().events.is_final_due() && !self.account_room().is_half_full();
                 let grace = if waits_for_webhook { UNANNOUNCED_RETENTION } else { 0 };
                 end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id)
             }

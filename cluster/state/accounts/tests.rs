@@ -12,6 +12,7 @@ mod keyed_reports;
 mod local_usage;
 mod old_rules;
 mod references;
+mod retention;
 mod room;
 mod tenants;
 

@@ -13,6 +13,7 @@ use super::change::ReportItem;
 use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
 use super::models::ModelUsage;
+use super::room::Room;
 use super::store::Store;
 use crate::ids::{Key, LimitId};
 
@@ -187,11 +188,15 @@ impl Accounts {
 
     /// How full the table of accounts is, and which owner has the most. Accounts of known keys do not count.
     pub fn account_capacity(&self) -> Usage {
-        self.capacity_of(&self.store)
+        self.capacity_of(&self.store, self.account_room())
     }
 
-    pub(super) fn capacity_of(&self, store: &Store) -> Usage {
-        let room = store.room();
+    /// The same for the history, in rows.
+    pub fn history_capacity(&self) -> Usage {
+        self.capacity_of(&self.store, self.store.history_room())
+    }
+
+    pub(super) fn capacity_of(&self, store: &Store, room: &Room) -> Usage {
         let largest = room.largest_owner().map(|(owner, held)| (self.name_of_owner(store, owner), held));
         Usage::new(room.used(), room.limit(), largest)
     }

@@ -334,5 +334,5 @@ fn expiry(position: &Position<'_>) -> Option<Minute> {
 
     let period_minutes = end - position.period.start();
     // One minute more, because this node's clock may be ahead of the calendar.
-    Some(end + quota.keep_periods * period_minutes + 1)
+    Some(end + quota.kept_periods() * period_minutes + 1)
 }

@@ -16,6 +16,7 @@ use crate::accounts::closed_periods::ClosedPeriod;
 use crate::accounts::history::HistorySweep;
 use crate::accounts::holders::Holders;
 use crate::accounts::pledges::Pledge;
+use crate::accounts::retention::Retention;
 use crate::accounts::sweep::Sweep;
 use crate::accounts::{
     AccountId, AdjustmentId, CalendarJump, Gap, HolderId, HolderRecord, Minute, SettledLosses,
@@ -65,6 +66,8 @@ pub enum AccountsPartV1 {
     HistorySweep(HistorySweep),
     /// What the preceding quotas need in order to look up terms.
     Terms(TermsPartV1),
+    /// Of a preceding quota. Protocol 12 introduced this variant.
+    Retention(LimitId, Retention),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

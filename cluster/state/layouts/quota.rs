@@ -9,6 +9,7 @@ use crate::accounts::anchors::MovedPeriod;
 use crate::accounts::closed_periods::ClosedPeriod;
 use crate::accounts::overrides::TenantOverride;
 use crate::accounts::quotas::Schedule;
+use crate::accounts::retention::Retention;
 use crate::accounts::{ClosureFingerprint, Minute, PeriodId, Terms};
 use crate::digest::Digester;
 
@@ -37,7 +38,7 @@ impl From<&Schedule> for ScheduleV1 {
 
 impl From<ScheduleV1> for Schedule {
     fn from(ScheduleV1 { current, kept_after, removed_at }: ScheduleV1) -> Self {
-        Self { current, kept_after, removed_at, moved_length_max: 0, deleted_until: 0 }
+        Self { current, kept_after, removed_at, ..Self::default() }
     }
 }
 
@@ -129,7 +130,16 @@ struct ClosureFingerprintV1 {
     settings: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Retention")]
+struct RetentionV1 {
+    has_soft_limits: bool,
+    evicted_until: Minute,
+    oldest_spared: Option<Minute>,
+}
+
 stored_as! {
+    Retention => RetentionV1,
     MovedPeriod => MovedPeriodV1,
     ClosedPeriod => ClosedPeriodV1,
     ClosureFingerprint => ClosureFingerprintV1,

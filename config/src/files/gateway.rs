@@ -54,7 +54,10 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     variables::check(&tree, variables::Expansion::Nothing, &mut diagnostics);
 
     // Lints need a complete configuration.
-    let configuration = partial.complete();
+    let mut configuration = partial.complete();
+    if let Some(configuration) = &mut configuration {
+        configuration.apply_billing_defaults();
+    }
     diagnostics.extend(configuration.iter().flat_map(|configuration| lint::gateway(&tree, configuration)));
     inheritance::add_help(&inherited, &mut diagnostics);
     let checked = conclude(diagnostics, configuration)?;

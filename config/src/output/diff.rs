@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::diagnostic::Diagnostic;
+use crate::gateway::GatewayConfiguration;
+use crate::quota::billing_defaults::BillingKey;
 use crate::yaml::{self, Node, Value};
 use crate::{export, gateway};
 
@@ -78,6 +80,35 @@ pub fn contract_differences(
         Some(Difference { path: format!("contracts.{name}"), before: show(old), after: show(new) })
     };
     after.iter().filter_map(difference).collect()
+}
+
+/// Corrects the [`differences`] of two revisions by the effective values of `on_crash`, `overflow_after` and
+/// `keep_periods`. Their defaults depend on other keys and on the release, so the YAML does not show them.
+pub fn add_billing_differences(
+    before: &GatewayConfiguration,
+    after: &GatewayConfiguration,
+    differences: &mut Vec<Difference>,
+) {
+    for new in after.quotas.iter().filter(|quota| quota.period.is_some()) {
+        let Some(old) = before.quota(new.name.as_str()).filter(|old| old.period.is_some()) else { continue };
+        let has_both_orders = old.overflow.is_some() && new.overflow.is_some();
+
+        for key in BillingKey::ALL {
+            if key == BillingKey::OverflowAfter && !has_both_orders {
+                continue;
+            }
+
+            let path = format!("quotas.{}.{}", new.name, key.name());
+            let before = key.value(old);
+            let after = key.value(new);
+            if before != after {
+                differences.retain(|difference| difference.path != path);
+                differences.push(Difference { path, before: Some(before), after: Some(after) });
+            } else if key.is_set(old) == key.is_set(new) {
+                differences.retain(|difference| difference.path != path);
+            }
+        }
+    }
 }
 
 fn read_normalized(text: &str) -> Result<Node, Diagnostic> {

@@ -1,8 +1,12 @@
-//! Edits one value in the YAML source of a gateway configuration, preserving comments and layout.
+//! Edits single values in the YAML source of a gateway configuration, preserving comments and layout.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use crate::diagnostic::Position;
-use crate::gateway;
+use crate::gateway::{self, GatewayConfiguration};
 use crate::ids::UpstreamName;
+use crate::quota::billing_defaults::written_quota;
 use crate::upstream::Endpoint;
 use crate::yaml::{self, Value};
 
@@ -25,10 +29,7 @@ pub fn drain(text: &str, upstream: &UpstreamName, drained: &[String]) -> Option<
         return None;
     }
 
-    let line_start = text[..begin].rfind('\n').map_or(0, |at| at + 1);
-    let indent = &text[line_start..begin];
-    // In a flow mapping, the next key follows on the same line.
-    let separator = if indent.trim().is_empty() { format!("\n{indent}") } else { ", ".to_owned() };
+    let separator = separator_before(text, begin);
     let added = match drained {
         [] => String::new(),
         drained => format!("drained: {drained:?}{separator}"),
@@ -41,6 +42,46 @@ pub fn drain(text: &str, upstream: &UpstreamName, drained: &[String]) -> Option<
     expected.upstreams.iter_mut().find(|other| other.name == *upstream)?.drained = endpoints;
     let changes_only_drained = gateway::parse(&edited).ok()?.value == expected;
     changes_only_drained.then_some(edited)
+}
+
+/// Adds the keys for which `text` relies on a billing default, with the values that `configuration` has. The
+/// result means the same to every release.
+///
+/// Borrows `text` if it lacks no such key. Returns `None` if the keys cannot be added, as to an anchor that
+/// quotas with different values share.
+pub fn spell_out_billing<'t>(text: &'t str, configuration: &GatewayConfiguration) -> Option<Cow<'t, str>> {
+    let unwritten = configuration.unwritten_billing_keys(text);
+    if unwritten.is_empty() {
+        return Some(Cow::Borrowed(text));
+    }
+
+    // By offset, because each use of an anchor leads to the same bytes.
+    let tree = yaml::read_all(text).ok()?;
+    let mut insertions = BTreeMap::new();
+    for (index, key) in unwritten {
+        let quota = &configuration.quotas[index];
+        let Value::Map(entries) = &written_quota(&tree, &quota.name)?.value else { return None };
+        insertions.insert((offset(text, entries.first()?.0.position)?, key.name()), key.value(quota));
+    }
+
+    let mut edited = String::new();
+    let mut copied = 0;
+    for ((begin, key), value) in insertions {
+        edited += &format!("{}{key}: {value}{}", &text[copied..begin], separator_before(text, begin));
+        copied = begin;
+    }
+    edited += &text[copied..];
+
+    let parsed = gateway::parse(&edited).ok()?.value;
+    configuration.has_billing_settings_of(&parsed).then_some(Cow::Owned(edited))
+}
+
+/// What must follow an entry that is inserted before the key at the offset `begin`.
+fn separator_before(text: &str, begin: usize) -> String {
+    let line_start = text[..begin].rfind('\n').map_or(0, |at| at + 1);
+    let indent = &text[line_start..begin];
+    let is_flow_mapping = !indent.trim().is_empty() || text[..begin].trim_end().ends_with('{');
+    if is_flow_mapping { ", ".to_owned() } else { format!("\n{indent}") }
 }
 
 /// The byte offset of `position`.

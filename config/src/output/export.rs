@@ -100,9 +100,10 @@ pub fn route_setting(route: &Route, key: &str) -> Option<String> {
     Some(line.split_once(": ")?.1.to_owned())
 }
 
-/// Omits the inherited values and the costs that parsing fills in.
+/// Omits the inherited values, the costs and the billing defaults that parsing fills in.
 fn without_implied_values(configuration: &GatewayConfiguration) -> GatewayConfiguration {
     let mut copy = configuration.clone();
+    copy.omit_billing_defaults();
     if let Some(defaults) = &configuration.route_defaults {
         let sends_headers =
             !defaults.headers.request.set.is_empty() || !defaults.headers.request.add.is_empty();

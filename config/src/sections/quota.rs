@@ -1,6 +1,7 @@
 //! Quotas (cluster-wide rate limits, calendar quotas and concurrency limits), and the plans and tenants that
 //! override their limits.
 
+pub(crate) mod billing_defaults;
 mod limit_value;
 mod threshold;
 
@@ -201,14 +202,20 @@ section! {
         /// be spent again (`forgive`). It is never billed. `forgive` also releases the reservations of a node
         /// that has been unreachable for one to two minutes. Requires a `period`.
         on_crash: Option<OnCrash> = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)])
-            .optional("`forgive` with `period: never` per tenant, client or claim, otherwise `deduct`"),
+            .optional(
+                "`forgive` with `overflow`, and with `period: never` per tenant, client or claim; \
+                 otherwise `deduct`",
+            ),
         /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then
         /// be used, and the cluster exceeds it by at most one request. With `none`, the whole reservation
         /// must fit. Requires a `period`.
         overdraft: Overdraft =
             Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none"),
         /// The number of past periods whose usage is kept. Requires a `period`.
-        keep_periods: u32 = Number(1..=400).or("1"),
+        keep_periods: Option<u32> = Number(1..=400).optional(
+            "with a soft limit, a currency or `notify_final`: 2 years, 13 months, 10 weeks, 62 days, 72 hours \
+             or 60 minutes; otherwise 1",
+        ),
         /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent.
         /// Requires a `period`.
         notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none"),
@@ -222,7 +229,7 @@ section! {
         /// `up_to`.
         overflow_after: Option<OverflowAfter> =
             Words(&[("included", OverflowAfter::Included), ("overage", OverflowAfter::Overage)])
-                .optional("`overage`"),
+                .optional("`included`"),
         /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant
         /// records.
         renamed_from: Option<QuotaName> =
@@ -273,12 +280,6 @@ fn check_quota(quota: &mut Partial<Quota>, fields: &Fields<'_>, diagnostics: &mu
     }
     if !is_valid {
         quota.limit = None;
-    }
-
-    // Like other defaults, this one is not stored.
-    let deducts_by_default = quota.period.flatten().is_some_and(|period| period != PeriodKind::Never);
-    if deducts_by_default && quota.on_crash == Some(Some(OnCrash::Deduct)) {
-        quota.on_crash = None;
     }
 }
 
@@ -335,7 +336,13 @@ impl Quota {
         self.period.is_some() && self.key.iter().any(KeyPart::is_client_controlled)
     }
 
-    /// Whether `on_crash`, or its default, is `forgive`.
+    /// The past periods whose usage is kept. A soft limit that the configuration does not have can raise
+    /// that number in the ledger.
+    pub fn kept_periods(&self) -> u32 {
+        self.keep_periods.unwrap_or(1)
+    }
+
+    /// Whether `on_crash` is `forgive`. A stored revision omits that value for prepaid credit.
     pub fn forgives_crashes(&self) -> bool {
         match self.on_crash {
             Some(on_crash) => on_crash == OnCrash::Forgive,

@@ -211,7 +211,7 @@ issuers:
       keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 quotas:
   {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period_yaml}{calls_renamed}}}
-  bundle: {{key: tenant, limit: {medium}, {period_yaml}, overflow: {credit}}}
+  bundle: {{key: tenant, limit: {medium}, {period_yaml}, overflow: {credit}, overflow_after: overage}}
   {credit}: {{key: tenant, limit: {small}, period: never{credit_renamed}}}
   output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period_yaml}}}
 plans:

@@ -138,6 +138,8 @@ impl Change {
             Some(_) => Vec::new(),
             None => renames::resolve_in(view, accounts, &mut document).map_err(AdminRejection::conflict)?,
         };
+        view.configuration.iter().for_each(|active| document.copy_omitted_billing_keys(active));
+
         let mut keeps_text = true;
         if self.is_rollback(view) && !self.options.allow_data_loss {
             let kept = keep_history(&mut document, accounts);

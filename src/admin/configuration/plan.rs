@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::diff::{Difference, contract_differences, differences};
+use config::diff::{Difference, add_billing_differences, contract_differences, differences};
 use config::export::to_yaml;
 use config::gateway::GatewayConfiguration;
 use config::generated::is_generated;
@@ -30,6 +30,7 @@ pub fn changes(view: &View, document: &GatewayConfiguration, text: Option<&str>)
         _ => differences(&to_yaml(active.document()), &to_yaml(document)),
     };
     let mut changes = found.unwrap_or_default();
+    add_billing_differences(active.document(), document, &mut changes);
     changes.extend(key_changes(active.document(), document));
     changes.extend(contract_differences(&active.document().contract_hashes(), &document.contract_hashes()));
     changes.extend(time_zone_changes(active.document(), document));

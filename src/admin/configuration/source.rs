@@ -78,7 +78,7 @@ impl VerifiedSource {
 
     /// Discards YAML that describes another configuration. `document` is a stored one, or derived from one.
     pub fn new(ConfigSource { document, text, contracts }: ConfigSource) -> Self {
-        let source = match text.and_then(|text| Some((verify_stored(&text, &document)?, text))) {
+        let source = match text.and_then(|text| stored_yaml(text, &document)) {
             Some((key_files, text)) => Self::verified(document, text, key_files),
             None => Self::without_text(document),
         };
@@ -193,6 +193,16 @@ pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     compare(config::gateway::parse(text).ok()?.value, document)
 }
 
+/// The YAML of a stored revision and its key files, if it describes `document`. A revision that was stored
+/// without the billing defaults gets the keys that say so.
+fn stored_yaml(text: String, document: &GatewayConfiguration) -> Option<(KeyFiles, String)> {
+    if let Some(key_files) = verify_stored(&text, document) {
+        return Some((key_files, text));
+    }
+    let Cow::Owned(edited) = config::edit::spell_out_billing(&text, document)? else { return None };
+    Some((verify_stored(&edited, document)?, edited))
+}
+
 /// As [`verify`], for a stored revision, in which a node has resolved each `renamed_from`.
 fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     let mut parsed = config::gateway::parse(text).ok()?.value;
@@ -202,6 +212,10 @@ fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles
         if quota.on_crash == Some(OnCrash::Deduct) && stored.on_crash.is_none() {
             quota.on_crash = None;
         }
+        // Nor do they store a `keep_periods` of 1.
+        if stored.keep_periods.is_none() {
+            quota.keep_periods.take_if(|periods| *periods == 1);
+        }
     }
     compare(parsed, document)
 }
@@ -210,6 +224,7 @@ fn compare(mut parsed: GatewayConfiguration, document: &GatewayConfiguration) ->
     let files = key_files(&parsed);
     copy_resolved_keys(&mut parsed.issuers, &document.issuers, &files);
     parsed.copy_time_zone_rules(document);
+    parsed.copy_omitted_billing_keys(document);
     parsed.copy_contract_hashes(document);
     (parsed == *document).then_some(files)
 }
@@ -317,6 +332,27 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
         stored.quotas[0].on_crash = None;
 
         assert!(verify_stored(&text, &stored).is_some());
+    }
+
+    #[test]
+    fn a_revision_without_the_billing_defaults_is_shown_with_its_own_values_and_its_comments() {
+        let text = format!(
+            "{TEXT}quotas:\n  # Sold by the month.\n  \
+             q: {{key: tenant, limit: {{included: 1, up_to: 9}}, period: month, overflow: credit}}\n  \
+             credit: {{key: tenant, limit: 0, period: never}}\n"
+        );
+        let stored = config::gateway::parse(&text).expect("valid").value.without_billing_defaults(&text);
+
+        let source =
+            ConfigSource { document: stored.clone(), text: Some(text.clone()), contracts: Vec::new() };
+        let shown = VerifiedSource::new(source).into_yaml();
+
+        assert_eq!(
+            shown,
+            text.replace("q: {", "q: {keep_periods: 1, on_crash: deduct, overflow_after: overage, ")
+        );
+        assert!(verify(&shown, &stored).is_some());
+        assert!(verify(&text, &stored).is_none());
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use api::usage::time_of;
 use config::ids::TenantId;
-use config::quota::OverflowAfter;
 use state::accounts::{AccountId, Accounts, GrantRow, Label, UsageRow};
 use state::view::View;
 
@@ -63,24 +62,6 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     ))
 }
 
-/// The key has a soft limit, and its quota does not say whether the credit or the overage comes first.
-pub fn credit_after_overage(view: &View, accounts: &Accounts, credit: &UsageRow) -> Option<String> {
-    let has_soft_limit = |limit| {
-        let key = credit.label.key_in(limit, credit.id.key, &credit.quota, view.secret);
-        key.and_then(|key| accounts.current_usage(key)).is_some_and(|row| row.included.is_some())
-    };
-    let (_, quota) = accounts.active_quotas().find(|&(limit, quota)| {
-        quota.overflow.as_ref() == Some(&credit.quota.name)
-            && quota.overflow_after.is_none()
-            && has_soft_limit(limit)
-    })?;
-    Some(format!(
-        "The key is invoiced for overage in quota {} before this credit pays. To spend the credit first, add \
-         `overflow_after: included` to that quota.",
-        quota.name
-    ))
-}
-
 pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     if grant.left == 0 {
         return None;
@@ -95,13 +76,18 @@ pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     ))
 }
 
-/// With `overflow_after: included`, credit pays only when a node reports the usage.
-pub fn unreported_before_void(accounts: &Accounts, grant: &GrantRow) -> Option<String> {
+/// Credit pays before the overage of a soft limit only when a node reports the usage.
+pub fn unreported_before_void(view: &View, accounts: &Accounts, grant: &GrantRow) -> Option<String> {
     let Some((_, 1..)) = grant.voided else { return None };
 
-    let (_, quota) = accounts.active_quotas().find(|(_, quota)| {
+    let has_soft_limit = |limit| {
+        let key = grant.label.key_in(limit, grant.account.key, &grant.quota, view.secret);
+        key.and_then(|key| accounts.current_usage(key)).is_some_and(|row| row.included.is_some())
+    };
+    let (_, quota) = accounts.active_quotas().find(|&(limit, quota)| {
         quota.overflow.as_ref() == Some(&grant.quota.name)
-            && quota.overflow_after == Some(OverflowAfter::Included)
+            && quota.spends_credit_before_overage()
+            && has_soft_limit(limit)
     })?;
     Some(format!(
         "Nodes report usage after about a second. Requests that were unreported at the void are not deducted \
@@ -175,18 +161,22 @@ mod tests {
     #[test]
     fn a_void_of_credit_that_pays_before_overage_warns_of_unreported_requests() {
         let credit = "quotas:\n  credit: {key: tenant, limit: 0, period: never}\n";
-        for (order, warns) in [("included", true), ("overage", false)] {
+        for (settings, warns) in [
+            ("limit: {included: 5, up_to: 50}", true),
+            ("limit: {included: 5, up_to: 50}, overflow_after: overage", false),
+            ("limit: 5", false),
+        ] {
             let mut cluster = TestCluster::new(credit);
             let account = cluster.spend("acme", 0, 0);
             cluster.send(AccountCommand::Adjust(grant(account, "acme")));
             cluster.send(AccountCommand::Void(account.key.limit, "order-1".into()));
             let voided = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
             cluster.configure(&format!(
-                "{credit}  monthly: {{key: tenant, limit: {{included: 5, up_to: 50}}, period: month, \
-                 overflow: credit, overflow_after: {order}}}"
+                "{credit}  monthly: {{key: tenant, period: month, overflow: credit, {settings}}}"
             ));
 
-            assert_eq!(unreported_before_void(cluster.accounts(), &voided).is_some(), warns, "{order}");
+            let warning = unreported_before_void(&cluster.view, cluster.accounts(), &voided);
+            assert_eq!(warning.is_some(), warns, "{settings}");
         }
     }
 }

@@ -10,9 +10,9 @@ use api::Reply;
 use api::config::{
     ChangeOptions, ConfigApplied, ConfigSource, REPORT_SOURCE, ROLLOUT, Rollout, SourceReport,
 };
-use router::content_id::content_id;
+use router::content_id::content_id_of_files;
 
-use super::{Apply, ApplyError, ApplyOutcome, ChangeArgs};
+use super::{Apply, ApplyError, ApplyOutcome, ChangeArgs, older_nodes};
 use crate::command::client::{self, AdminAddress, CHANGE_TIMEOUT, READ_TIMEOUT};
 use crate::command::error::CommandError;
 
@@ -20,7 +20,7 @@ const ALREADY_APPLIED: &str = "this content was already applied";
 
 pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<ApplyOutcome, CommandError> {
     let node = command.admin.address;
-    let content_id = Some(content_id(&source.document));
+    let content_id = Some(content_id_of_files(&source.document, source.text.as_deref()));
     let before = rollout(node).await?;
     if before.content_id == content_id {
         return skipped(ALREADY_APPLIED, before.revision);
@@ -29,7 +29,8 @@ pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<Appl
     // A node that lags behind must not apply content that the cluster has already applied and rolled back.
     let expected = Some(before.revision);
     let options = ChangeOptions { expected, content_id: content_id.clone(), ..command.options.to_options() };
-    match super::send(node, &api::config::apply(source, options)).await {
+    let source = older_nodes::adapt(node, source).await;
+    match super::send(node, &api::config::apply(&source, options)).await {
         Ok(outcome) => Ok(outcome),
         Err(error) => match rollout(node).await {
             // Another command was faster.

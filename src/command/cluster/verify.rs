@@ -14,7 +14,7 @@ use api::config::{ROLLOUT, Rollout};
 use config::ids::NodeName;
 use futures_util::future::join_all;
 use loader::input::Input;
-use router::content_id::content_id;
+use router::content_id::content_id_of_files;
 use serde::Serialize;
 
 use self::controller::ControllerCheck;
@@ -87,7 +87,7 @@ impl Verify {
         }
         let health = self.health.expect("required without --node-file");
         let source = self.applied.map(|path| apply::read_configuration(&path, &self.overlays)).transpose()?;
-        let content_id = source.map(|source| content_id(&source.document));
+        let content_id = source.map(|source| content_id_of_files(&source.document, source.text.as_deref()));
         let deadline = Instant::now() + self.wait;
         loop {
             let rollout = newest_rollout(&health).await;

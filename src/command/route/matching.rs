@@ -179,8 +179,9 @@ pub(super) fn describe_charge(cost: &Cost, quota: &Quota) -> String {
     };
 
     let mode = if quota.mode == Mode::Shadow { ", in shadow mode" } else { "" };
+    let is_soft = quota.limit.amount().is_some_and(|amount| amount.included().is_some());
     let overflow = match &quota.overflow {
-        Some(credit) if quota.spends_credit_before_overage() => {
+        Some(credit) if is_soft && quota.spends_credit_before_overage() => {
             format!(", paid by {credit} before any overage")
         }
         Some(credit) => format!(", then paid by {credit}"),

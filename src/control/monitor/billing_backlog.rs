@@ -192,7 +192,8 @@ mod tests {
     use super::*;
     use crate::testing::TestCluster;
 
-    const MONTHLY: &str = "quotas: {q: {key: tenant, limit: 100, period: month, notify_final: true}}";
+    const MONTHLY: &str =
+        "quotas: {q: {key: tenant, limit: 100, period: month, notify_final: true, keep_periods: 1}}";
 
     fn alerts(cluster: &TestCluster) -> Vec<Alert> {
         BillingBacklog::default()

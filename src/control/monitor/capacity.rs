@@ -96,11 +96,16 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "accounts",
-        remedy: Some(
-            "Give the tenants a record with `quorumgate tenant set`, lower `keep_periods` of the calendar \
-             quotas, or count by fewer key parts",
-        ),
+        remedy: Some("Give the tenants a record with `quorumgate tenant set`, or count by fewer key parts"),
         usage: |node, _| node.accounts().account_capacity(),
+    },
+    Resource {
+        name: "usage_history",
+        remedy: Some(
+            "When it is full, the oldest periods are deleted early, so export them. Give the tenants a record \
+             with `quorumgate tenant set`, lower `keep_periods`, or count by fewer key parts",
+        ),
+        usage: |node, _| node.accounts().history_capacity(),
     },
     Resource {
         name: "fixed_windows",

@@ -363,8 +363,8 @@ fn ending_a_soft_limit_during_its_period_warns_of_unreported_overage() {
 }
 
 #[test]
-fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
-    for (order, overage) in [("overflow_after: included", "1"), ("", "3")] {
+fn credit_pays_before_overage_unless_the_quota_has_the_other_order() {
+    for (order, overage) in [("", "1"), ("overflow_after: overage", "3")] {
         let quotas = format!(
             "quotas:\n  \
              monthly: {{key: [tenant, route], limit: 1, period: month, overflow: credit, {order}}}\n  \
@@ -374,15 +374,13 @@ fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
             Cluster::start(1, &GATEWAY.replace("quotas:\n", &quotas).replace("[plenty]", "[monthly]"));
         ok(&cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 2, up_to: 50}"]));
 
-        let grant = cluster
-            .run(&["quota", "grant", "credit", "--tenant", "acme", "--route", "many", "2", "--id", "order"]);
-        ok(&grant);
-        assert_eq!(String::from_utf8_lossy(&grant.stderr).contains("overflow_after"), order.is_empty());
+        ok(&cluster
+            .run(&["quota", "grant", "credit", "--tenant", "acme", "--route", "many", "2", "--id", "order"]));
 
         cluster.spend(5, "/many", &cluster.token("acme", &[]));
         cluster.wait(0, "/v1/usage?quota=monthly", "usage is reported", |it| {
             let row = &it.json()["usage"][0];
-            row["overage"] == overage && (order.is_empty() || row["paid_by_credit"] == "2")
+            row["overage"] == overage && (!order.is_empty() || row["paid_by_credit"] == "2")
         });
     }
 }

@@ -70,7 +70,7 @@ fn a_quota_that_is_removed_and_restored_keeps_the_moved_period() {
     ledger.set("billing_anchor: 2026-03-10");
     let before = ledger.row("q", "acme");
     ledger.configure("", "");
-    ledger.configure(MONTHLY, "");
+    ledger.configure(MONTHLY, PLANS);
     assert_eq!(ledger.row("q", "acme"), before);
 }
 

@@ -15,7 +15,7 @@ fn with_credit(settings: &str) -> Ledger {
 
 #[test]
 fn the_included_amount_pays_first_then_the_credit_and_the_rest_is_overage() {
-    let mut ledger = with_credit("overflow_after: included");
+    let mut ledger = with_credit("");
     for (cost, bill, paid) in [(90, (90, 0), 0), (20, (100, 0), 10), (40, (100, 20), 30), (1, (100, 21), 30)]
     {
         let mut item = ledger.item("acme", cost);
@@ -31,7 +31,7 @@ fn the_included_amount_pays_first_then_the_credit_and_the_rest_is_overage() {
 
 #[test]
 fn credit_that_is_leased_does_not_pay_a_second_time() {
-    let mut ledger = with_credit("overflow_after: included");
+    let mut ledger = with_credit("");
     let credit = ledger.row("credit", "acme").id;
     ledger.report(0, vec![ReportItem { needed: 25, needed_min: 25, ..ReportItem::empty(credit) }]);
 
@@ -41,7 +41,7 @@ fn credit_that_is_leased_does_not_pay_a_second_time() {
 
 #[test]
 fn neither_the_other_order_nor_a_dry_run_spends_credit_on_overage() {
-    for settings in ["", "overflow_after: overage", "overflow_after: included, mode: shadow"] {
+    for settings in ["overflow_after: overage", "mode: shadow"] {
         let mut ledger = with_credit(settings);
         ledger.spend("acme", 150);
         assert_eq!((ledger.bill(), ledger.row("credit", "acme").used), ((100, 50), 0), "{settings}");

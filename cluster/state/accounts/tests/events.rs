@@ -67,7 +67,7 @@ fn a_late_record_of_a_delivery_does_not_suppress_a_newer_event() {
 
 #[test]
 fn a_final_row_outlives_keep_periods_until_it_is_announced() {
-    let mut ledger = selling(NOTIFYING);
+    let mut ledger = selling(&NOTIFYING.replace("period: month", "period: month, keep_periods: 1"));
     let id = ledger.spend("acme", 1);
     ledger.advance(FEBRUARY);
     assert_eq!(ledger.deliver(), "");

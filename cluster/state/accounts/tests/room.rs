@@ -50,7 +50,12 @@ fn create_key(name: &str, tenant: &str) -> Command {
 
 impl Ledger {
     /// - `client`: its name and its origin.
-    fn lease_request(&self, quota: &str, tenant: &str, client: Option<(&str, &str)>) -> ReportItem {
+    pub(super) fn lease_request(
+        &self,
+        quota: &str,
+        tenant: &str,
+        client: Option<(&str, &str)>,
+    ) -> ReportItem {
         let (client, origin) = client.unzip();
         let tenant = if quota == "user" { None } else { Some(tenant) };
         let values = crate::key::KeyValues { tenant, client, ..Default::default() };
@@ -106,19 +111,35 @@ fn a_tenant_with_usage_is_not_locked_out_by_a_new_period() {
 }
 
 #[test]
-fn the_history_of_known_tenants_takes_no_room_and_that_of_others_does() {
+fn only_the_history_of_unknown_tenants_has_a_bound_and_it_takes_no_account() {
     let mut ledger = small();
     for month in 0..10 {
         ledger.skip_to(FEBRUARY + month * 31 * DAY);
         ledger.spend("acme", 1);
-        assert_eq!(ledger.counted(), 0);
+        assert_eq!(ledger.accounts().history_capacity().used, 0);
     }
 
     for month in 10..13 {
         ledger.skip_to(FEBRUARY + month * 31 * DAY);
         ledger.spend("token", 1);
     }
-    assert_eq!((ledger.counted(), ledger.accounts().open_row_count()), (3, 1));
+    assert_eq!((ledger.counted(), ledger.accounts().open_row_count()), (1, 1));
+    assert_eq!(ledger.accounts().history_capacity().used, 6, "two rows and their block");
+}
+
+#[test]
+fn kept_periods_keep_new_tenants_out_only_before_protocol_12() {
+    let is_served = [11, 12].map(|protocol| {
+        let mut ledger = shrink(Ledger::with_protocol(protocol, 1, QUOTAS));
+        ledger.register(0);
+        for month in 0..10 {
+            ledger.skip_to(FEBRUARY + month * 31 * DAY);
+            ledger.spend("token", 1);
+        }
+        ledger.opens("q", "stranger", None)
+    });
+
+    assert_eq!(is_served, [false, true]);
 }
 
 #[test]
@@ -127,15 +148,16 @@ fn the_sweep_recounts_a_tenant_that_becomes_known_or_unknown() {
     ledger.spend("globex", 1);
     ledger.skip_to(FEBRUARY);
     ledger.spend("globex", 1);
-    assert_eq!(ledger.counted(), 2);
+    let counted = |ledger: &Ledger| (ledger.counted(), ledger.accounts().history_capacity().used);
+    assert_eq!(counted(&ledger), (1, 5));
 
     ledger.apply(&create_key("k", "globex"));
     (1..=2).for_each(|minutes| ledger.advance(FEBRUARY + minutes));
-    assert_eq!(ledger.counted(), 0);
+    assert_eq!(counted(&ledger), (0, 0));
 
     ledger.apply(&Command::Keyring(KeyringChange::Delete(KeyName::parse("k").expect("a valid name"))));
     (3..=4).for_each(|minutes| ledger.advance(FEBRUARY + minutes));
-    assert_eq!(ledger.counted(), 2);
+    assert_eq!(counted(&ledger), (1, 5));
     ledger.state.check_all();
 }
 

@@ -82,7 +82,7 @@ fn credit_bears_only_the_deducted_loss_that_exceeds_the_month() {
 #[test]
 fn a_crash_or_a_stop_without_a_quorum_costs_credit_only_with_deduct() {
     for fail in [Rig::crash, Rig::stop] {
-        for (month, settings, lost) in [("", "", 0), (FORGIVE, "", 0), ("", DEDUCT, 3_000)] {
+        for (month, settings, lost) in [(DEDUCT, "", 0), ("", "", 0), (DEDUCT, DEDUCT, 3_000)] {
             let mut rig = rig(&quotas(month, settings));
             rig.call(0, call(4_000, 1, 60_000));
             rig.run(1_000);
@@ -97,7 +97,8 @@ fn a_crash_or_a_stop_without_a_quorum_costs_credit_only_with_deduct() {
 
 #[test]
 fn what_a_dead_node_holds_is_free_after_a_missed_minute_unless_it_is_deducted() {
-    for (month, settings, expected) in [(FORGIVE, "", [100, 0]), ("", "", [0, 100]), ("", DEDUCT, [0, 0])] {
+    for (month, settings, expected) in [("", "", [100, 0]), (DEDUCT, "", [0, 100]), (DEDUCT, DEDUCT, [0, 0])]
+    {
         let mut rig = rig(&quotas(month, settings));
         rig.call(2, call(MONTH + CREDIT, 1, 60_000));
         rig.run(1_000);
@@ -162,7 +163,8 @@ fn all_bounds_hold_with_pledges_under_faults() {
     for seed in seeds() {
         println!("seed {seed}");
         let wait = if seed % 2 == 0 { "wait: 2s" } else { "wait: 20s" };
-        let mut rig = rig(&quotas(wait, if seed % 4 < 2 { DEDUCT } else { "" }).replace("9000", "500"));
+        let month = format!("{wait}, {}", if seed % 3 < 2 { DEDUCT } else { FORGIVE });
+        let mut rig = rig(&quotas(&month, if seed % 4 < 2 { DEDUCT } else { "" }).replace("9000", "500"));
         rig.rng.0 = seed;
         rig.set_network_faults(10);
 
@@ -175,7 +177,8 @@ fn all_bounds_hold_with_pledges_under_faults() {
 
             let exposure: u64 = rig.truth.values().map(|truth| truth.exposure).sum();
             let rows = ["q", "credit"].map(|quota| rig.ledger.row(quota, "acme"));
-            assert!(exposure <= MONTH + 500 + rows[1].waived, "{exposure} were admitted: {rows:?}");
+            let waived = rows[1].waived + if rows[0].quota.forgives_crashes() { rows[0].waived } else { 0 };
+            assert!(exposure <= MONTH + 500 + waived, "{exposure} were admitted: {rows:?}");
             assert!(rows[0].used <= MONTH && rows[1].used <= 500, "{rows:?}");
         }
 

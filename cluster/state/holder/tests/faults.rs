@@ -18,7 +18,7 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 fn quotas(main_limit: u64) -> String {
     format!(
         "tiny: {{key: tenant, limit: {TINY}, period: minute, keep_periods: 50, notify_at: [100%], \
-         overflow: credit}},
+         overflow: credit, on_crash: deduct}},
          main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
          credit: {{key: tenant, limit: {CREDIT}, period: never, on_crash: deduct}},
          queued: {{key: tenant, limit: 1000, period: minute, keep_periods: 50, wait: 12s}},

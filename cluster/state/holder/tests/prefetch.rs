@@ -195,7 +195,7 @@ fn all_bounds_hold_with_prefetched_credit_under_faults() {
         println!("seed {seed}");
         let wait = if seed % 2 == 0 { "2s" } else { "20s" };
         let on_crash = if seed % 4 < 2 { "on_crash: deduct" } else { "" };
-        let quotas = with_overflow(&format!("limit: {MONTH}, wait: {wait}"), on_crash);
+        let quotas = with_overflow(&format!("limit: {MONTH}, wait: {wait}, on_crash: deduct"), on_crash);
         let mut rig = granted(&quotas, "credit", GRANT);
         rig.extra_capacity = 10 * GRANT;
         rig.rng.0 = seed;

@@ -1,5 +1,4 @@
-//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach, and of credit
-//! that pays later than customers expect.
+//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach.
 
 use crate::amount::Amount;
 use crate::configuration::GatewayConfiguration;
@@ -49,15 +48,7 @@ fn check_overflow(
         return;
     }
 
-    if has_soft_limit && quota.overflow_after.is_none() {
-        findings.warning(
-            path,
-            "A customer with unspent credit is invoiced for overage, \
-             because the credit pays only beyond `up_to`.",
-            "add `overflow_after: included` to spend the credit first, \
-             or `overflow_after: overage` to keep this order",
-        );
-    } else if limits(configuration, quota).all(|limit| limit.finite().is_none()) {
+    if limits(configuration, quota).all(|limit| limit.finite().is_none()) {
         findings.warning(
             path,
             "`overflow` has no effect, because an unlimited quota is never exhausted.",

@@ -352,7 +352,8 @@ impl<'h> Key<'h> {
         self.quota.mode == Mode::Enforce
     }
 
-    /// Without `on_crash`, only a customer's prepaid credit forgives.
+    /// Parsing has applied the default of a quota with `overflow`. Otherwise, only a customer's prepaid credit
+    /// forgives by default.
     pub fn forgives_crashes(&self) -> bool {
         let Quota { on_crash, period, key, .. } = self.quota;
         match on_crash {

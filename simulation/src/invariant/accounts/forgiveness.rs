@@ -1,5 +1,5 @@
-//! `forgiveness`: with `on_crash: forgive`, which is the default of prepaid credit, a failed node costs a key
-//! nothing. What a crash has lost is waived, and a node that has missed a whole minute holds no reservation.
+//! `forgiveness`: with `on_crash: forgive`, a failed node costs a key nothing. What a crash has lost is waived,
+//! and a node that has missed a whole minute holds no reservation.
 
 use super::bill::Reading;
 use super::books::Books;

@@ -10,7 +10,7 @@ use config::amount::Decimal;
 use config::quota::Quota;
 
 use super::books::{Books, Entry, Key};
-use super::disruptions::NEVER;
+use super::disruptions::{Interval, NEVER};
 use super::history::AdjustmentTrace;
 use super::tenants::ChangeTrace;
 use super::{Finding, overflow, period};
@@ -32,7 +32,9 @@ pub fn separate(books: &mut Books<'_>) {
         // A closure can apply a scheduled plan, which changes the limits of all quotas.
         let is_closed =
             key.closures().next().is_some() && (period::has_anchor(key.quota) || key.has_schedule());
-        if is_closed || key.definitions().any(Quota::spends_credit_before_overage) {
+        let is_paid_before_overage =
+            key.definitions().any(Quota::spends_credit_before_overage) && key.may_have_soft_limit();
+        if is_closed || is_paid_before_overage {
             buckets.insert(key.bucket.clone());
             buckets.extend(key.credits());
         }
@@ -59,6 +61,12 @@ impl Key<'_> {
 
     pub fn has_schedule(&self) -> bool {
         self.history.changes_of(self.tenant()).iter().any(|it| matches!(it.change, TenantChange::Schedule(_)))
+    }
+
+    /// Under a hard limit, `overflow_after` has no effect.
+    fn may_have_soft_limit(&self) -> bool {
+        let always = Interval { from: 0, until: NEVER };
+        self.has_schedule() || self.terms(always, always).iter().any(|terms| terms.included.is_some())
     }
 
     /// Its quota in each revision.

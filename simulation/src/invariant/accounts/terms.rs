@@ -25,7 +25,7 @@ pub struct Terms<'h> {
     plan: Option<&'h str>,
     /// For a soft limit, `up_to`.
     pub limit: u128,
-    included: Option<u128>,
+    pub included: Option<u128>,
 }
 
 impl<'h> Key<'h> {

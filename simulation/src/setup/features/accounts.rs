@@ -49,7 +49,7 @@ pub fn vary_settings(draft: &mut Draft, random: &mut Random) -> Option<()> {
             quota.on_crash = Some(on_crash);
             quota.notify_at = thresholds.to_vec();
             if quota.period != Some(PeriodKind::Never) {
-                quota.keep_periods = keep_periods;
+                quota.keep_periods = Some(keep_periods);
                 quota.notify_final = true;
             }
         }
@@ -88,7 +88,8 @@ pub fn allow_overdrafts(draft: &mut Draft, _: &mut Random) -> Option<()> {
     })
 }
 
-/// The order matters only under a soft limit, so each quota with credit gets one.
+/// The default order, which the workloads turn off. It matters only under a soft limit, so each quota with
+/// credit gets one.
 pub fn spend_credit_before_overage(draft: &mut Draft, _: &mut Random) -> Option<()> {
     if draft.first().document.quotas.iter().all(|quota| quota.overflow.is_none()) {
         return None;

@@ -175,7 +175,10 @@ impl<'r> Opening<'r> {
             return true;
         }
         // Such credit is logged under the name of the quota, so no line shows who depends on it.
-        if old.spends_credit_before_overage() && debit.quota.overflow != old.overflow {
+        if old.spends_credit_before_overage()
+            && debit.quota.overflow != old.overflow
+            && self.first.written.quotas_with_soft_limits().contains(&old.name)
+        {
             return true;
         }
         if self.keys.get(&bucket).is_some_and(|evidence| evidence.is_exhausted) {

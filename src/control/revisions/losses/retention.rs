@@ -15,6 +15,7 @@ use super::{Affected, Comparison, Losses, by_id, counted};
 /// The effect of a lower `keep_periods` on one quota.
 struct Reduction {
     kept_before: u32,
+    kept_after: u32,
     /// Periods that end in this range expire only because of the change.
     ends: RangeInclusive<Minute>,
     rows: usize,
@@ -29,15 +30,18 @@ impl Reduction {
 
 /// Compares with the definitions in `accounts`, because a quota that returns to the configuration still has
 /// its past periods.
-fn reductions(quotas: &BTreeMap<LimitId, &Quota>, accounts: &Accounts) -> BTreeMap<LimitId, Reduction> {
+fn reductions(configuration: &GatewayConfiguration, accounts: &Accounts) -> BTreeMap<LimitId, Reduction> {
+    let quotas = by_id(configuration);
     let minute = accounts.calendar().unwrap_or_default();
     let mut by_quota = BTreeMap::new();
     for (id, old) in accounts.quotas().filter(|(_, old)| old.period != Some(PeriodKind::Never)) {
-        if let Some(new) = quotas.get(&id).filter(|new| new.keep_periods < old.keep_periods) {
-            let ends = oldest_start(old, minute) + 1..=oldest_start(new, minute);
-            let reduction =
-                Reduction { kept_before: old.keep_periods, ends, rows: 0, of: Affected::default() };
-            by_quota.insert(id, reduction);
+        let Some(new) = quotas.get(&id) else { continue };
+        let kept_before = old.kept_periods();
+        let kept_after = accounts.kept_periods_under(configuration, new);
+        if kept_after < kept_before {
+            let ends = oldest_start(old, kept_before, minute) + 1..=oldest_start(new, kept_after, minute);
+            by_quota
+                .insert(id, Reduction { kept_before, kept_after, ends, rows: 0, of: Affected::default() });
         }
     }
 
@@ -61,25 +65,27 @@ fn reductions(quotas: &BTreeMap<LimitId, &Quota>, accounts: &Accounts) -> BTreeM
 }
 
 /// The start of the oldest period that the quota keeps at `minute`.
-fn oldest_start(quota: &Quota, minute: Minute) -> Minute {
+fn oldest_start(quota: &Quota, kept_periods: u32, minute: Minute) -> Minute {
     let start = |minute| quota.period_at(minute, None).map_or(0, |period| period.start);
-    (0..quota.keep_periods).fold(start(minute), |oldest, _| start(oldest.saturating_sub(1)))
+    (0..kept_periods).fold(start(minute), |oldest, _| start(oldest.saturating_sub(1)))
 }
 
 pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
-    for (id, reduction) in reductions(&change.new_quotas, change.accounts) {
-        let Quota { name, keep_periods, .. } = change.new_quotas[&id];
+    for (id, reduction) in reductions(change.after, change.accounts) {
+        let name = &change.new_quotas[&id].name;
+        let from = reduction.kept_before;
+        let to = reduction.kept_after;
         let effect = match reduction.rows {
             0 => "No usage is deleted now, but past periods expire sooner.".to_owned(),
             _ => format!(
-                "This permanently deletes {}. Export the past periods first with `quorumgate usage`.",
+                "This permanently deletes {}. Export the past periods first with `quorumgate usage`, or write \
+                 `keep_periods: {from}`.",
                 reduction.describe()
             ),
         };
-        let from = reduction.kept_before;
         losses.add(
             reduction.rows > 0,
-            format!("Quota \"{name}\" lowers keep_periods from {from} to {keep_periods}. {effect}"),
+            format!("Quota \"{name}\" lowers keep_periods from {from} to {to}. {effect}"),
         );
     }
 }
@@ -87,15 +93,16 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
 /// Keeps each `keep_periods` whose rollback would delete usage. Returns a warning for each quota that it has
 /// changed.
 pub fn keep_history(restored: &mut GatewayConfiguration, accounts: &Accounts) -> Vec<String> {
-    let reductions = reductions(&by_id(restored), accounts);
+    let reductions = reductions(restored, accounts);
     let keep = |quota: &mut Quota| {
         let reduction = reductions.get(&limit_id(quota)).filter(|reduction| reduction.rows > 0)?;
-        let lower = std::mem::replace(&mut quota.keep_periods, reduction.kept_before);
+        quota.keep_periods = Some(reduction.kept_before);
         Some(format!(
-            "Quota \"{}\" stays at keep_periods: {}, because {lower} would delete {}. Set the same value in \
+            "Quota \"{}\" stays at keep_periods: {}, because {} would delete {}. Set the same value in \
              your files.",
             quota.name,
-            quota.keep_periods,
+            reduction.kept_before,
+            reduction.kept_after,
             reduction.describe()
         ))
     };
