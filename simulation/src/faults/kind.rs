@@ -212,7 +212,8 @@ pub enum FaultKind {
     Trial { within_ms: u64 },
     /// The operator applies a canary that responds only with errors.
     Canary { within_ms: u64 },
-    /// The operator revokes all tokens of a tenant that keeps sending requests.
+    /// The operator revokes the tokens of a tenant that keeps sending requests. If a revision renames an issuer,
+    /// the revocation names that issuer.
     Revoke { every_ms: u64 },
     /// The operator applies the next revision while a node lacks the issuers' secret file. The file is
     /// restored when the fault ends.

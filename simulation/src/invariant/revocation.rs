@@ -1,12 +1,14 @@
 //! A revoked token, or a revoked or paused API key, never reaches an upstream.
 //!
-//! This holds for every request that is sent after the revocation has returned. The exception is a node that
-//! the response lists as unconfirmed. It may keep serving routes with `serve_stale_for`, and, if its clock
-//! drifts beyond the bound, all others until its view lease expires. Source: `docs/guides/revocation.md`.
+//! This holds for every request that is sent after the revocation has returned, whatever later revisions call
+//! the token's issuer. The exception is a node that the response lists as unconfirmed. It may keep serving routes
+//! with `serve_stale_for`, and, if its clock drifts beyond the bound, all others until its view lease expires.
+//! Source: `docs/guides/revocation.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use config::ids::IssuerName;
 use config::route::Access;
 
 use super::clock_drift::exceeds_drift_bound;
@@ -17,7 +19,9 @@ use crate::history::request::{RequestNumber, Target};
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 use crate::plan::Plan;
-use crate::revision::Revision;
+use crate::revision::{Revision, renames};
+
+const AFTER_RENAME: &str = "requests with a revoked token after a rename of its issuer";
 
 pub struct Revocation {
     gateway: Vec<Revision>,
@@ -26,7 +30,12 @@ pub struct Revocation {
     revoked: BTreeMap<String, BTreeSet<HostNumber>>,
     /// Requests with a revoked token: the tenant, and whether the route may be served stale.
     sent: BTreeMap<RequestNumber, (String, bool)>,
+    /// The active name of the issuer that the plan renames.
+    issuer_name: Option<IssuerName>,
+    /// The tenants that were revoked before that name last changed.
+    revoked_before_rename: BTreeSet<String>,
     count: u64,
+    count_after_rename: u64,
 }
 
 impl Revocation {
@@ -36,7 +45,18 @@ impl Revocation {
             exceeds_drift_bound: exceeds_drift_bound(plan),
             revoked: BTreeMap::new(),
             sent: BTreeMap::new(),
+            issuer_name: None,
+            revoked_before_rename: BTreeSet::new(),
             count: 0,
+            count_after_rename: 0,
+        }
+    }
+
+    fn revision_activated(&mut self, revision: usize) {
+        let Some(iss) = renames::renamed_iss(&self.gateway) else { return };
+        let Some(name) = self.gateway[revision].issuer_name(iss) else { return };
+        if self.issuer_name.replace(name.clone()).is_some_and(|previous| previous != *name) {
+            self.revoked_before_rename.extend(self.revoked.keys().cloned());
         }
     }
 
@@ -55,6 +75,7 @@ impl Invariant for Revocation {
             Event::Revoked { tenant, unconfirmed } => {
                 self.revoked.insert(tenant.clone(), unconfirmed.iter().copied().collect());
             }
+            Event::RevisionActivated { revision, .. } => self.revision_activated(*revision),
             Event::Converged { .. } => self.revoked.values_mut().for_each(BTreeSet::clear),
             // A route that is public in any revision may admit any client.
             Event::RequestSent(request)
@@ -66,6 +87,7 @@ impl Invariant for Revocation {
                     self.has_route(&request.route, |access| access.serve_stale_for() > Duration::ZERO);
                 self.sent.insert(request.number, (request.tenant.clone(), may_be_stale));
                 self.count += 1;
+                self.count_after_rename += u64::from(self.revoked_before_rename.contains(&request.tenant));
             }
             Event::Arrived { number, node, upstream, .. } => {
                 let Some((tenant, may_be_stale)) = self.sent.get(number) else { return Ok(()) };
@@ -86,7 +108,10 @@ impl Invariant for Revocation {
     }
 
     fn counts(&self) -> Counts {
-        Counts::from([("requests with a revoked token".to_owned(), self.count)])
+        Counts::from([
+            ("requests with a revoked token".to_owned(), self.count),
+            (AFTER_RENAME.to_owned(), self.count_after_rename),
+        ])
     }
 }
 
@@ -109,5 +134,22 @@ mod tests {
         assert_eq!(check(&[sent.clone(), revoked("tenant-0", &[]), reached.clone()]), Ok(()));
         assert_eq!(check(&[revoked("other", &[]), sent.clone(), reached.clone()]), Ok(()));
         assert!(check(&[revoked("tenant-0", &[2]), sent, reached]).is_err());
+    }
+
+    #[test]
+    fn a_token_that_returns_after_a_rename_of_its_issuer_is_detected() {
+        let mut plan = Plan::draw(1, Some(3), 9_000, &[]);
+        let first = plan.setup.gateway[0].clone();
+        let renamed = first.text.replace("  dev: {", "  main: {").replace("dev]", "main]");
+        plan.setup.gateway = vec![first, Revision::parse("renamed", &renamed).expect("a valid revision")];
+        let activated =
+            |revision| Event::RevisionActivated { revision, cluster_revision: revision as u64 + 1 };
+        let revoked = Event::Revoked { tenant: "tenant-0".to_owned(), unconfirmed: Vec::new() };
+        let mut invariant = Revocation::new(&plan);
+
+        let events = [activated(0), revoked, activated(1), sent(1, Token::Good), reached(1, "first")];
+
+        assert!(check(&mut invariant, &events).is_err());
+        assert_eq!(invariant.counts()[AFTER_RENAME], 1);
     }
 }

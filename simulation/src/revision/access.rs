@@ -142,6 +142,11 @@ impl Revision {
         })
     }
 
+    /// Whether the route requires a credential, and its clients send tokens with this `iss`.
+    pub fn sends_tokens_of(&self, route: &Route, iss: &str) -> bool {
+        route.access.required().is_some() && self.claims(route).is_some_and(|claims| claims.issuer == iss)
+    }
+
     /// Whether a route of this revision authorizes a client. `credential` describes what it sends, even if
     /// that is invalid.
     pub fn admits(&self, route: &Route, token: Token, credential: Option<&Credential>) -> bool {

@@ -1,13 +1,13 @@
-//! Follows `renamed_from` through the revisions of a run.
+//! Follows the renames of quotas, plans and issuers through the revisions of a run.
 //!
 //! A rename must change nothing but the name. Invariants therefore see each quota and plan under its first
-//! name, and hold across a rename as if there were none. Only the nodes get the new names.
+//! name, and hold across a rename as if there were none. Only the nodes get the new names. An issuer is known by its `iss`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::{PlanName, QuotaName};
+use config::ids::{IssuerName, PlanName, QuotaName};
 use config::route::QuotaChoice;
 
 use super::{Revision, plain_quotas};
@@ -98,6 +98,24 @@ pub fn all_plans(revisions: &[Revision]) -> FirstNames<PlanName> {
 pub fn names_of<'a, N: ToString>(renames: &'a FirstNames<N>, first_name: &'a str) -> Vec<&'a str> {
     let later = renames.iter().filter(|(_, first)| first.to_string() == first_name);
     std::iter::once(first_name).chain(later.map(|(name, _)| name.as_str())).collect()
+}
+
+/// The `iss` of an issuer of signed tokens that a later revision renames.
+pub fn renamed_iss(revisions: &[Revision]) -> Option<&str> {
+    let (first, later) = revisions.split_first()?;
+    let issuers = first.document.issuers.iter();
+    let mut signing = issuers.filter(|issuer| !first.verifies_sessions(issuer.name.as_str()));
+    let renamed = signing.find(|issuer| {
+        later.iter().filter_map(|it| it.issuer_name(&issuer.issuer)).any(|name| *name != issuer.name)
+    });
+    renamed.map(|issuer| issuer.issuer.as_str())
+}
+
+impl Revision {
+    /// What this revision calls the issuer with this `iss`.
+    pub fn issuer_name(&self, iss: &str) -> Option<&IssuerName> {
+        self.document.issuers.iter().find(|issuer| issuer.issuer == iss).map(|issuer| &issuer.name)
+    }
 }
 
 #[cfg(test)]

@@ -281,6 +281,7 @@ pub const COVERAGE: &[&str] = &[
     "trials rolled back",
     "canaries that failed",
     "requests with a revoked token",
+    "requests with a revoked token after a rename of its issuer",
     "configurations that a node could not use",
     "configurations rejected for missing keys",
     "requests that a node lacked a key for",

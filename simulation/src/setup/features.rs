@@ -29,7 +29,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 23] = [
+const FEATURES: [Feature; 24] = [
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
     Feature { name: "costly route", one_in: 3, add: rate_limits::add_costly_route },
@@ -47,6 +47,8 @@ const FEATURES: [Feature; 23] = [
     Feature { name: "pausing tenant", one_in: 4, add: rate_limits::add_pausing_tenant },
     // Its routes have no quotas, so it may copy that client, and no other feature may copy them.
     Feature { name: "response cache", one_in: 4, add: cache::add_cache },
+    // Its route has no quotas either.
+    Feature { name: "renamed issuer", one_in: 3, add: callers::add_renamed_issuer },
     Feature { name: "API keys", one_in: 4, add: callers::use_api_keys },
     Feature { name: "load balancer", one_in: 5, add: callers::add_load_balancer },
     Feature { name: "account settings", one_in: 3, add: accounts::vary_settings },
@@ -109,7 +111,7 @@ mod tests {
     fn all_features_fit_into_one_plan_without_substituted_expressions() {
         let mut plan = Plan::parse("{workload: outages, faults: []}").expect("a valid plan");
         let mut draft = Draft::new(plan.setup.clone());
-        let need_other_workload = ["credit before overage", "renewed credentials"];
+        let need_other_workload = ["renamed issuer", "credit before overage", "renewed credentials"];
         for feature in FEATURES.iter().filter(|feature| !need_other_workload.contains(&feature.name)) {
             let extended = feature.added_to(&draft, &mut Random::new(0, feature.name));
             draft = extended.unwrap_or_else(|| panic!("{}", feature.name));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use config::route::Route;
+
 use super::SimulatedCluster;
 use super::clients::{Behaviour, Kind, Shared};
 use super::operator::revoked_tenant;
@@ -30,7 +32,8 @@ pub fn tenant(fault: &Fault, setup: &Setup) -> Option<String> {
 
 impl SimulatedCluster {
     /// Starts the clients of a fault and returns their stop flag, or `None` if no route has a per-tenant
-    /// quota. They use one such route, or one per upstream if they send bodies.
+    /// quota. They use one such route, or one per upstream if they send bodies. If the operator revokes the tokens
+    /// of one issuer, the client of a `revoke` fault uses a route of that issuer instead.
     pub(super) fn start_fault_clients(
         &mut self,
         fault: &Fault,
@@ -40,11 +43,17 @@ impl SimulatedCluster {
         let tenant = tenant(fault, &self.plan.setup)?;
         let revision = self.plan.setup.gateway.first()?;
 
+        let revoked_iss = self.operator.revoked_iss.as_deref();
+        let is_suitable = |route: &&Route| match (&fault.kind, revoked_iss) {
+            (FaultKind::Revoke { .. }, Some(iss)) => revision.sends_tokens_of(route, iss),
+            _ => revision.counts_by_tenant(route),
+        };
+
         let sends_bodies = matches!(kind, Kind::HangsUp | Kind::LongBodies);
         let method = if sends_bodies { Some("POST") } else { None };
         let mut targets = BTreeMap::new();
         // A later route replaces an earlier one.
-        for route in revision.document.routes.iter().filter(|route| revision.counts_by_tenant(route)) {
+        for route in revision.document.routes.iter().filter(is_suitable) {
             let Some(Ok(target)) = revision.target(route.name.as_str(), method) else { continue };
             let upstream = if sends_bodies { route.upstreams().next() } else { None };
             targets.insert(upstream, (route.name.to_string(), target.method));

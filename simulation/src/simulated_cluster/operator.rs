@@ -24,6 +24,7 @@ use super::ca::Ca;
 use super::http::{AdminError, call_admin_api};
 use super::members::Members;
 use super::non_voters::Fleet;
+use crate::faults::FaultKind;
 use crate::history::event::{Event, Holdings};
 use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
@@ -77,6 +78,8 @@ pub struct Operator {
     /// The tenants whose records belong to the plan's `tenant` faults.
     pub changed_tenants: BTreeSet<String>,
     pub renames: Arc<FirstNames>,
+    /// See [`revoked_iss`].
+    pub revoked_iss: Option<String>,
     pub plan_renames: Arc<FirstNames<PlanName>>,
     /// Whether the cluster starts on the previous protocol.
     has_upgrades: bool,
@@ -120,6 +123,17 @@ pub enum Order {
 /// The tenant of an [`Order::Revoke`].
 pub fn revoked_tenant(number: u64) -> String {
     format!("revoked-{number}")
+}
+
+/// The issuer that every [`Order::Revoke`] names: one that the plan renames. `None`: they name no issuer.
+///
+/// During an upgrade, such a rename loses the revocations, which the operator's `allow_data_loss` would permit.
+pub fn revoked_iss(plan: &Plan) -> Option<&str> {
+    let iss = renames::renamed_iss(&plan.setup.gateway)?;
+    let first = &plan.setup.gateway[0];
+    let is_used = first.document.routes.iter().any(|route| first.sends_tokens_of(route, iss));
+    let has_upgrade = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }));
+    (is_used && !has_upgrade).then_some(iss)
 }
 
 /// Executes orders until all faults have ended, and then only monitors.
@@ -207,6 +221,7 @@ impl Operator {
             renames: Arc::new(renames::all(&setup.gateway)),
             plan_renames: Arc::new(renames::all_plans(&setup.gateway)),
             has_upgrades: plan.has_upgrades(),
+            revoked_iss: revoked_iss(plan).map(str::to_owned),
             wiped: watch::Sender::default(),
             trials: Arc::default(),
             formed: Arc::default(),
@@ -248,7 +263,7 @@ impl Operator {
                     generation += 1;
                     self.write_endpoint_sets(generation).await;
                 }
-                Some(Order::Revoke(number)) => self.revoke(number).await,
+                Some(Order::Revoke(number)) => self.revoke(number, revision).await,
                 Some(order @ Order::Leave(node)) => {
                     let request = LeaveRequest { node: Some(node_name(node)) };
                     self.change_members(order, &cluster::LEAVE.with_body(&request)).await;
@@ -455,8 +470,8 @@ impl Operator {
         self.recorder.count("configurations confirmed", 1);
     }
 
-    /// Revokes a tenant's tokens through each node in turn, until it succeeds.
-    async fn revoke(&self, number: u64) {
+    /// Revokes a tenant's tokens through each node in turn, until it succeeds. `revision` is the active one.
+    async fn revoke(&self, number: u64, revision: usize) {
         let tenant = revoked_tenant(number);
         self.recorder.record(Event::RevocationSent { tenant: tenant.clone() });
         if let Some(unconfirmed) = self.stop_api_key(&tenant, number).await {
@@ -465,7 +480,12 @@ impl Operator {
                 .record(Event::Revoked { tenant, unconfirmed: self.unconfirmed(&unconfirmed) });
         }
 
-        let request = RevokeRequest { tenant: Some(tenant.clone()), ..RevokeRequest::default() };
+        let issuer = self.revoked_iss.as_ref().and_then(|iss| self.setup.gateway[revision].issuer_name(iss));
+        let request = RevokeRequest {
+            tenant: Some(tenant.clone()),
+            issuer: issuer.map(ToString::to_string),
+            ..RevokeRequest::default()
+        };
         let call = revocations::REVOKE.with_body(&request);
         for turn in 0.. {
             match self.send(self.member(turn), &call).await {
@@ -474,6 +494,10 @@ impl Operator {
                         tenant,
                         unconfirmed: self.unconfirmed(&revoked.unconfirmed),
                     });
+                }
+                // A node that lags behind may not know the issuer's name yet.
+                Err(error) if issuer.is_some() && error.status() == Some(422) => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 // A node that has not joined yet responds with 409.
                 Err(error) if matches!(error.status(), Some(400..=408 | 410..=499)) => {

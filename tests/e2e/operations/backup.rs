@@ -138,12 +138,16 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         cluster.kill(1);
         std::fs::remove_dir_all(folder.join("data/node-2")).expect("removed");
         assert_fails(&restore(&["--inspect", "--compare", "pki"]), "is not a data directory");
-        let output = ok(&restore(&["--config", "node-1.yaml", "--compare", "old"]));
+        let changes = ":\n  API key leaked was deleted\n  tokens of tenant acme were revoked";
+        let as_it_is = ok(&restore(&["--inspect", "--compare", "old", "--allow-data-loss"]));
         assert!(
-            output.ends_with(":\n  API key leaked was deleted\n  tokens of tenant acme were revoked"),
-            "{output}"
+            as_it_is.contains("in effect: none") && as_it_is.contains("key leaked was deleted"),
+            "{as_it_is}"
         );
-        assert!(ok(&restore(&["--config", "node-2.yaml"])).contains("API keys: kept, leaked"));
+        let output = ok(&restore(&["--config", "node-1.yaml", "--compare", "old"]));
+        assert!(output.ends_with(&format!("in effect{changes}\nRepeat these changes: none")), "{output}");
+        let without_old_data = ok(&restore(&["--config", "node-2.yaml", "--allow-data-loss"]));
+        assert!(without_old_data.contains("API keys: kept, leaked"), "{without_old_data}");
 
         // and only the first node starts
         cluster.start_node(0);
@@ -154,6 +158,28 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         assert_eq!(exit.expect("node-2 exits").code(), Some(2));
         assert!(cluster.log(1).contains("peer node-1 belongs to another cluster"));
     });
+}
+
+#[test]
+fn a_restore_finds_the_old_data_and_keeps_its_revocations() {
+    // given a revocation after the backup, under a new name of the issuer
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let folder = cluster.folder.path().to_owned();
+    let [revoked, other] = ["acme", "globex"].map(|tenant| cluster.token(tenant, &[]));
+    ok(&cluster.cluster(0, &["backup", "a.backup"]));
+    cluster.activate(&GATEWAY.replace("  dev: {", "  main: {").replace("[dev]", "[main]"));
+    ok(&cluster.run(&["revoke", "--issuer", "main", "--tenant", "acme"]));
+
+    // when the data is moved aside, and the backup is restored without a flag
+    cluster.kill(0);
+    std::fs::rename(folder.join("data/node-1"), folder.join("data/old")).expect("moved");
+    let output = ok(&quorumgate(&folder, &["cluster", "restore", "a.backup", "--config", "node-1.yaml"]));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+
+    // then the token stays revoked
+    assert!(output.contains("tokens of tenant acme from issuer dev were revoked"), "{output}");
+    assert_eq!([revoked, other].map(|token| cluster.decided(0, "/rare", &token).status), [401, 200]);
 }
 
 #[test]
@@ -194,8 +220,9 @@ fn a_restore_prints_the_commands_that_repeat_changes_to_tenants_and_grants() {
     let compare = ["cluster", "restore", "a.backup", "--inspect", "--compare", "data/node-1"];
     let output = ok(&quorumgate(cluster.folder.path(), &compare));
 
-    // then exactly the later commands are listed
+    // then the suspension is kept, and exactly the other later commands are listed
+    assert!(output.contains("in effect:\n  tenant a was suspended\n"), "{output}");
     let listed: Vec<_> =
         output.lines().filter_map(|line| Some(line.split_once(": quorumgate ")?.1)).collect();
-    assert_eq!(listed, later, "{output}");
+    assert_eq!(listed, later[1..], "{output}");
 }

@@ -6,7 +6,7 @@ use config::route::{Access, Route};
 
 use super::draft::Draft;
 use super::upstream_failures::upstream;
-use crate::faults::{FaultKind, ProviderFault, UpstreamFault};
+use crate::faults::{Fault, FaultKind, ProviderFault, UpstreamFault};
 use crate::history::request::Token;
 use crate::machine::random::Random;
 use crate::revision::Revision;
@@ -64,6 +64,48 @@ fn add_route_with_sessions(draft: &mut Draft, name: &str, sections: &str, random
     draft.add_client(ClientPlan { token: Token::Forged, ..rare.clone() });
     draft.add_client(ClientPlan { client: Some("colleague".to_owned()), ..rare });
     draft.add_client(user);
+    Some(())
+}
+
+/// Each revision renames the issuer of a route, and every third returns to the first name. One tenant is revoked
+/// early, and another among the faults. Both keep sending until the faults end.
+pub fn add_renamed_issuer(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    const NAMES: [&str; 3] = ["members", "customers", "users"];
+    const REVOKED_UNTIL_MS: u64 = 20_000;
+
+    if draft.setup.gateway.len() == 1 {
+        return None;
+    }
+    let names = NAMES.map(|name| IssuerName::parse(name).expect("a valid name"));
+
+    // The issuer's name is part of a client's quota key, so the route has no quotas.
+    let client = draft.copy_client_of(random, |_, _| true)?;
+    let issuer = "issuers: {members: {issuer: quorumgate-members, audiences: [quorumgate], \
+                  keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}}";
+    draft.copy_route(&client.route, NAMES[0], issuer, |route| {
+        route.charges.clear();
+        if let Access::Credential(access) = &mut route.access {
+            access.issuers = vec![names[0].clone()];
+        }
+    })?;
+
+    let mut next_names = names.iter().cycle();
+    draft.edit(|configuration| {
+        let name = next_names.next().expect("they repeat");
+        let accesses = configuration.routes.iter_mut().filter_map(|route| match &mut route.access {
+            Access::Credential(access) => Some(access),
+            Access::Public => None,
+        });
+        let declared = configuration.issuers.iter_mut().map(|issuer| &mut issuer.name);
+        let mentions = declared.chain(accesses.flat_map(|access| &mut access.issuers));
+        mentions.filter(|mention| **mention == names[0]).for_each(|mention| mention.clone_from(name));
+    })?;
+
+    draft.add_client(ClientPlan { route: NAMES[0].to_owned(), rate: every(290), at_once: 1, ..client });
+    for at_ms in [random.within(100..=2_000), random.within(2_001..=16_000)] {
+        let kind = FaultKind::Revoke { every_ms: 150 };
+        draft.faults.push(Fault { at_ms, for_ms: REVOKED_UNTIL_MS - at_ms, kind });
+    }
     Some(())
 }
 
