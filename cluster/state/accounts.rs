@@ -25,6 +25,7 @@
 //! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
+//! | `earlier_limits`, `carry_over` | how grants outlast a lower limit; a closed period |
 //! | `usage`, `notices`, `plan_names` | queries for the admin API and for webhooks; how they show renamed plans |
 //! | `sweep`, `retention` | expiry; what extends or shortens the time until then |
 
@@ -38,6 +39,7 @@ mod billing_finality;
 mod billing_terms;
 pub(crate) mod block;
 pub(crate) mod calendar;
+pub(crate) mod carry_over;
 mod change;
 pub(crate) mod closed_periods;
 pub(crate) mod configuration;
@@ -45,6 +47,7 @@ mod constraint;
 mod credit;
 mod digested_table;
 mod draws;
+pub(crate) mod earlier_limits;
 mod fixed_windows;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -175,6 +178,8 @@ pub struct Accounts {
     keeps_closed_terms: bool,
     /// The same for the bound of the history, of [`Feature::UsageRetention`].
     has_history_bound: bool,
+    /// The serial of the last change of terms before [`Feature::KeptGrants`]. `None` before its protocol.
+    keeps_grants_after: Option<u64>,
 }
 
 impl Accounts {
@@ -277,10 +282,14 @@ impl Accounts {
             if !self.old_rules().before_billing() && !quota.is_concurrency() {
                 account.archive_terms_if_changed(&terms, self.calendar.minute);
             }
+            if self.keeps_grants() {
+                account.record_limit_before(quota, &terms);
+            }
             account.set_terms(terms);
         }
 
         self.remove_abandoned_leases(quota, &mut account);
+        account.limit_earlier_leases();
         account
     }
 
@@ -423,6 +432,7 @@ impl Record for Accounts {
         self.pledges.digest(into);
         into.unless_default(&self.history_sweep);
         self.replay.digest(into);
+        into.unless_default(&self.keeps_grants_after);
         into.unless_default(&*self.plan_names.0);
     }
 
@@ -464,6 +474,9 @@ impl State {
         accounts.version += 1;
         accounts.follow_protocol(protocol);
         accounts.adopt(old_rules, secret);
+        if protocol.supports(Feature::KeptGrants) {
+            accounts.keeps_grants_after.get_or_insert(accounts.replay.horizon.latest.serial);
+        }
         accounts
     }
 

@@ -41,12 +41,17 @@ impl State {
 
         let capacity = self.old_rules().tenant_capacity();
         let mut next = closure.next_records_within(self.tenants(), &document, capacity)?;
-        self.close_accounts(&closure.keys(&secret), closure.fingerprint())?;
+        let closed = self.close_accounts(&closure.keys(&secret), closure.fingerprint())?;
 
         next.changed_at = index;
         self.records.tenants = Arc::new(next);
         self.update_limits(&[&closure.tenant]);
         self.follow_period_ends(index, [&closure.tenant]);
+
+        // The closure has started a new version of the accounts.
+        for id in closed {
+            Arc::make_mut(&mut self.records.accounts).carry_grants_over(id);
+        }
         Ok(())
     }
 

@@ -37,6 +37,8 @@ features! {
     ClosedPeriodTerms: 12,
     /// A removed rate limit keeps the own limits that tenants had for it in the configuration.
     RemovedQuotaLimits: 12,
+    /// Unspent grants outlast a lower limit, and the closure of their period.
+    KeptGrants: 12,
     /// A tenant's own soft limit extends a quota's retention, and final accounts have a bound of their own.
     UsageRetention: 12,
     /// One command books the costs of a report to the quota service, and stores its idempotency key.

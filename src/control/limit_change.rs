@@ -1,14 +1,11 @@
 //! The effects of a new limit on an account of the current period, whether a tenant record or the
 //! configuration sets it.
 
-use std::cell::OnceCell;
-use std::collections::BTreeMap;
-
 use api::tenants::TenantImpactKind as Kind;
 use config::amount::{Amount, Decimal};
 use config::period::PeriodKind;
 use config::quota::Mode;
-use state::accounts::{AccountId, Accounts, UsageRow};
+use state::accounts::UsageRow;
 
 /// A limit in the ledger's unit. `u64::MAX` stands for unlimited.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,20 +26,9 @@ impl ScaledLimit {
         [Self::new(row.limit, row.included), Self::new(scale(limit.finite()), scale(limit.included()))]
     }
 
-    /// What would be left of the account's grants and resets. The limit is spent first.
-    fn unspent_grants(self, row: &UsageRow) -> u64 {
-        let billed = billed(row);
-        let lost = row.lost - row.waived;
-
-        // Lost amounts count against the bound, but not against the included amount.
-        let above_included = billed.saturating_sub(self.included);
-        let above_bound = billed.saturating_add(lost).saturating_sub(self.bound);
-        row.granted.saturating_sub(above_included.max(above_bound))
-    }
-
     /// What the account could still use, including its grants.
     fn remaining(self, row: &UsageRow) -> u64 {
-        self.bound.saturating_add(row.granted).saturating_sub(billed(row))
+        self.bound.max(row.paid_by_limits).saturating_add(row.granted).saturating_sub(billed(row))
     }
 }
 
@@ -93,7 +79,8 @@ fn not_blocked(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Ki
 
 /// Reports a higher included amount that covers usage which has so far been overage.
 fn reduced_overage(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Kind, String)> {
-    let uncovered = billed(row).saturating_sub(new.included.saturating_add(row.granted));
+    let covered = new.included.max(row.paid_by_limits).saturating_add(row.granted);
+    let uncovered = billed(row).saturating_sub(covered);
     let is_reduced = new.included > old.included && uncovered < row.overage;
     if !is_reduced || row.is_shadow_overage {
         return None;
@@ -109,40 +96,4 @@ fn billed(row: &UsageRow) -> u64 {
 
 fn is_prepaid(row: &UsageRow) -> bool {
     row.quota.period == Some(PeriodKind::Never)
-}
-
-/// Finds the unspent grants that would pay for earlier usage under a lower limit.
-pub struct GrantCheck<'a> {
-    accounts: &'a Accounts,
-    /// The part of each account's `granted` that comes from resets. Computing it visits all grants.
-    resets: OnceCell<BTreeMap<AccountId, u64>>,
-}
-
-impl<'a> GrantCheck<'a> {
-    pub fn new(accounts: &'a Accounts) -> Self {
-        Self { accounts, resets: OnceCell::new() }
-    }
-
-    /// How much of the account's unspent grants `limit` would consume, in the ledger's unit. Resets do not
-    /// count. If a key has used 80 and has a grant of 50, lowering its limit from 100 to 60 consumes 20.
-    pub fn consumed(&self, row: &UsageRow, limit: Amount) -> u64 {
-        let [before, after] = ScaledLimit::old_and_new(row, limit).map(|limit| limit.unspent_grants(row));
-        if after >= before {
-            return 0;
-        }
-
-        let from_resets = self.resets().get(&row.id).copied().unwrap_or(0);
-        let topped_up = row.granted.saturating_sub(from_resets);
-        before.min(topped_up).saturating_sub(after)
-    }
-
-    fn resets(&self) -> &BTreeMap<AccountId, u64> {
-        self.resets.get_or_init(|| {
-            let mut sums = BTreeMap::new();
-            for reset in self.accounts.grants(None, |_| true).filter(|grant| grant.is_reset) {
-                *sums.entry(reset.account).or_default() += reset.amount;
-            }
-            sums
-        })
-    }
 }

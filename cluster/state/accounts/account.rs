@@ -6,6 +6,8 @@ use std::sync::Arc;
 use config::ids::PlanName;
 
 use super::billing_terms::{EarlierTerms, Terms};
+use super::carry_over::CarryOver;
+use super::earlier_limits::EarlierLimits;
 use super::ids::{HolderId, Minute};
 use super::label::Label;
 use super::losses::SettledLosses;
@@ -49,6 +51,8 @@ pub(crate) struct Details {
     pub granted: u64,
     /// The part of `granted` that came from resets.
     pub restored: u64,
+    pub earlier_limits: EarlierLimits,
+    pub carry_over: CarryOver,
 
     /// Oldest first.
     pub earlier_terms: Vec<EarlierTerms>,
@@ -81,6 +85,8 @@ static NO_DETAILS: Details = Details {
     settled_losses: SettledLosses::NONE,
     granted: 0,
     restored: 0,
+    earlier_limits: EarlierLimits::NONE,
+    carry_over: CarryOver::NONE,
     earlier_terms: Vec::new(),
     models: ModelUsage::EMPTY,
     paid_by_credit: 0,
@@ -122,6 +128,12 @@ impl Details {
         self.granted - self.restored
     }
 
+    /// [`Details::topped_up`], and what closed periods have kept of the same grants. The `granted_before` of a
+    /// receipt is a part of this sum.
+    pub fn all_grants(&self) -> u64 {
+        self.topped_up().saturating_add(self.carry_over.left_behind)
+    }
+
     pub fn lease(&self, holder: HolderId) -> Option<&Lease> {
         self.leases.iter().find(|lease| lease.holder == holder)
     }
@@ -153,7 +165,7 @@ impl Account {
     }
 
     pub(super) fn limit_with_grants(&self) -> i128 {
-        i128::from(self.limit) + i128::from(self.details().granted)
+        i128::from(self.details().bound_under(self.limit)) + i128::from(self.details().granted)
     }
 
     /// Frees the details if they are all at their defaults.

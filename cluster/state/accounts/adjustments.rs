@@ -4,10 +4,11 @@ use config::amount::Unit;
 use world::capacity::Usage;
 
 use super::Accounts;
-use super::account::Account;
+use super::account::{Account, details_of};
 use super::balance::clamp_to_u64;
 use super::change::{AdjustError, Adjusted, Adjustment, AdjustmentKind};
 use super::constraint::Demand;
+use super::earlier_limits::EarlierLimits;
 use super::grants::Leases;
 use super::ids::{AccountId, PeriodId};
 use super::label::Label;
@@ -36,11 +37,16 @@ impl Accounts {
         // The account is a copy, so an error before `save` changes nothing.
         let (quota, id) = self.account_to_adjust(key, &adjustment.label)?;
         let mut account = self.open(quota, id, Some(&adjustment.label));
+        let is_reset = adjustment.kind == AdjustmentKind::Reset;
+        let is_before_billing = self.old_rules().before_billing();
+        if is_reset && !is_before_billing {
+            account.prepare_reset();
+        }
+
         let amount = match adjustment.kind {
             AdjustmentKind::Grant(amount) => amount,
             AdjustmentKind::Reset => self.reset_amount(quota, id, &account),
         };
-        let is_reset = adjustment.kind == AdjustmentKind::Reset;
         let is_prepaid_credit = id.period == PeriodId::ENDLESS;
 
         let mut receipt = Receipt {
@@ -54,14 +60,9 @@ impl Accounts {
         };
 
         // These steps record the account's figures from before the grant.
-        let is_before_billing = self.old_rules().before_billing();
         if !is_before_billing {
             receipt.id = Some(adjustment.id.clone());
-            receipt.granted_before = account.details().topped_up();
-            if is_reset {
-                // A reset is booked as a grant, but must not reduce the overage as a top-up does.
-                account.freeze_overage();
-            }
+            receipt.granted_before = account.details().all_grants();
             if is_reset || is_prepaid_credit {
                 // The `notify_at` thresholds now refer to the refilled balance.
                 self.restart_thresholds(quota, id, &mut account);
@@ -179,7 +180,7 @@ impl Accounts {
             // The grant becomes the newest one of the current account.
             receipt.account = current;
             receipt.applied_at = minute;
-            receipt.granted_before = self.topped_up(current);
+            receipt.granted_before = details_of(self.store.find(current).as_deref()).all_grants();
 
             self.change_granted_or_create(current, future, |granted| granted.saturating_add(amount));
             self.change_granted(future, |granted| granted - amount);
@@ -189,6 +190,13 @@ impl Accounts {
 }
 
 impl Account {
+    /// A reset is booked as a grant of all that was consumed. It must not reduce the overage as a top-up does,
+    /// and earlier limits must not pay for the same usage again.
+    fn prepare_reset(&mut self) {
+        self.freeze_overage();
+        self.details_mut().earlier_limits = EarlierLimits::NONE;
+    }
+
     fn add_grant(&mut self, amount: u64, is_reset: bool) -> Result<(), AdjustError> {
         let details = self.details_mut();
         details.granted = match details.granted.checked_add(amount) {

@@ -1,6 +1,8 @@
 //! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by
 //! them.
 
+use std::borrow::Cow;
+
 use config::quota::{Mode, Quota};
 
 use super::Accounts;
@@ -22,6 +24,8 @@ pub(crate) struct Balance {
     /// `granted` without resets.
     pub topped_up: u64,
     pub used: u64,
+    /// The part of `used` that earlier limits have paid for.
+    pub used_under_earlier_limits: u64,
     /// What can be leased now. Negative after an overrun or an overdraft, or if the limit was lowered.
     pub free: i128,
     /// What would be free if every live holder returned its lease and its draw.
@@ -104,7 +108,12 @@ impl Accounts {
 
         let period = tenant.bounds(id.period);
         let draw_period = draw_period(quota, id, period);
-        let account = self.find(id);
+        let mut account = self.find(id);
+        // What is left of a grant depends on what the replaced limit has paid, which is not stored yet.
+        if account.as_ref().is_some_and(|it| it.details().granted > 0 && !it.has_amounts(limit, included)) {
+            account = Some(Cow::Owned(self.open(quota, id, None)));
+        }
+
         Some(Position {
             id,
             period,
@@ -159,7 +168,7 @@ impl Accounts {
         let counted_holders = counted_crashes.saturating_add(drawing.live);
 
         let used = account.map_or(0, |account| account.used);
-        let limit_with_grants = i128::from(limit) + i128::from(details.granted);
+        let limit_with_grants = i128::from(details.bound_under(limit)) + i128::from(details.granted);
         // `free` can be leased now. `remaining` also includes the leases and draws that live holders could
         // return.
         let unspent = limit_with_grants - i128::from(used) - i128::from(counted_loss);
@@ -173,6 +182,7 @@ impl Accounts {
             granted: details.granted,
             topped_up: details.topped_up(),
             used,
+            used_under_earlier_limits: details.earlier_limits.used,
             free,
             remaining,
             lost: lost.saturating_add(draws.set_aside(crashes)),

@@ -103,6 +103,15 @@ impl Account {
         self.included.is_some()
     }
 
+    pub(super) fn included_or_limit(&self) -> u64 {
+        self.included.unwrap_or(self.limit)
+    }
+
+    #[inline]
+    pub(super) fn has_amounts(&self, limit: u64, included: Option<u64>) -> bool {
+        self.limit == limit && self.included == included
+    }
+
     pub(super) fn set_terms(&mut self, terms: Terms) {
         self.plan = terms.plan;
         self.limit = terms.limit;

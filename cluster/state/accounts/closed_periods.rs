@@ -168,39 +168,41 @@ impl Accounts {
         self.quotas.get(key.limit).map_or(&[], |quota| &quota.overrides.of(key.tenant).closed)
     }
 
-    fn close_period(&mut self, key: Key, end: Minute, request: ClosureFingerprint) {
+    fn close_period(&mut self, key: Key, end: Minute, request: ClosureFingerprint) -> Option<AccountId> {
         // The account keeps the terms that it has recorded by now.
         self.refresh_current(key);
 
         let minute = self.calendar.minute;
-        let Some(quota) = self.quotas.get_mut(key.limit) else { return };
+        let quota = self.quotas.get_mut(key.limit)?;
         let view = quota.tenant(&self.tenants, key.tenant);
         let terms = quota.terms(key, view);
-        let Some(id) = quota.current_period(view, minute) else { return };
+        let id = quota.current_period(view, minute)?;
         let mut tenant = view.to_override();
-        let Some(next) = quota.rest_of_cycle(&tenant, minute, end) else { return };
+        let next = quota.rest_of_cycle(&tenant, minute, end)?;
 
         tenant.closed.push(ClosedPeriod { id, end, terms, request });
         tenant.move_end(id, end, tenant.cycle);
         tenant.moves.push(MovedPeriod { id: next, bounds: next, cycle_before: tenant.cycle });
         quota.overrides.set(key.tenant, tenant);
         self.record_closure(key, id);
+        Some(AccountId { key, period: id })
     }
 }
 
 impl State {
-    /// Closes a tenant's current period in the quotas of all `keys`, or in none.
+    /// Closes a tenant's current period in the quotas of all `keys`, or in none. Returns the closed periods.
     pub(crate) fn close_accounts(
         &mut self,
         keys: &[Key],
         request: ClosureFingerprint,
-    ) -> Result<(), CloseError> {
+    ) -> Result<Vec<AccountId>, CloseError> {
         let ends = keys.iter().map(|key| self.accounts().end_if_closed(*key));
         let ends = ends.collect::<Result<Vec<_>, _>>()?;
 
+        let mut closed = Vec::new();
         for (key, end) in keys.iter().zip(ends) {
-            self.accounts_mut().close_period(*key, end, request);
+            closed.extend(self.accounts_mut().close_period(*key, end, request));
         }
-        Ok(())
+        Ok(closed)
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use config::quota::Quota;
 
 use super::Accounts;
-use super::account::details_of;
-use super::balance::clamp_to_u64;
+use super::account::{Account, details_of};
+use super::balance::{Balance, clamp_to_u64};
 use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
-use super::quotas::DAY;
+use super::quotas::{AccountQuota, DAY};
 use super::receipts::{AdjustmentId, Receipt};
 use crate::ids::{Key, LimitId};
 
@@ -43,6 +43,13 @@ pub struct GrantRow {
 pub(super) enum Leases {
     CountAsSpent,
     CountAsUnspent,
+}
+
+impl Account {
+    /// What is left of its limit and grants. Under a soft limit, `remaining` also has the room for overage.
+    pub(super) fn left_before_overage(&self, balance: &Balance) -> i128 {
+        balance.remaining.min(i128::from(self.covered()) - i128::from(self.used))
+    }
 }
 
 impl Accounts {
@@ -83,6 +90,22 @@ impl Accounts {
         details_of(self.store.find(id).as_deref()).topped_up()
     }
 
+    /// How much of all grants of an account is not spent. Resets do not count.
+    pub(super) fn unspent_grants(
+        &self,
+        quota: &AccountQuota,
+        id: AccountId,
+        account: &Account,
+        leases: Leases,
+    ) -> u64 {
+        let balance = self.balance(quota, id, account);
+        let mut unspent = account.left_before_overage(&balance);
+        if leases == Leases::CountAsSpent {
+            unspent -= i128::from(balance.leased);
+        }
+        clamp_to_u64(unspent).min(account.details().topped_up())
+    }
+
     /// How much of a grant can still be spent. 0 for a reset, and once the grant's period has ended.
     pub(super) fn unspent_of_grant(&self, receipt: &Receipt, leases: Leases) -> u64 {
         let id = receipt.account;
@@ -91,20 +114,13 @@ impl Accounts {
             return 0;
         }
 
-        // Under a soft limit, `remaining` includes the room for overage, which belongs to no grant.
         let account = self.open(quota, id, None);
-        let balance = self.balance(quota, id, &account);
-        let until_overage = i128::from(account.covered()) - i128::from(account.used);
-        let mut unspent = balance.remaining.min(until_overage);
-        if leases == Leases::CountAsSpent {
-            unspent -= i128::from(balance.leased);
-        }
+        let unspent = self.unspent_grants(quota, id, &account, leases);
 
         // Grants are spent oldest first. If 70 are unspent and newer grants total 50, this grant has 20 left.
-        let all_grants = account.details().topped_up();
-        let newer_grants = all_grants.saturating_sub(receipt.granted_before + receipt.net());
-        let left = clamp_to_u64(unspent - i128::from(newer_grants));
-        left.min(receipt.net()).min(all_grants)
+        let newer_grants =
+            account.details().all_grants().saturating_sub(receipt.granted_before + receipt.net());
+        unspent.saturating_sub(newer_grants).min(receipt.net())
     }
 
     /// Checks the next `budget` receipts, and drops those that have expired.

@@ -229,12 +229,18 @@ impl Accounts {
         if self.old_rules().before_billing() {
             return self.update_old_thresholds(quota, id, account);
         }
-        let mut reached = self.reached_share(quota, id, account);
+        // A closed account is not used up just because its grants have moved on.
+        let is_frozen = self.is_carrying_over(id, account);
         let reached_before = account.details().reached;
+        let mut reached = if is_frozen { reached_before } else { self.reached_share(quota, id, account) };
 
         // An exhausted key counts as 100 %, even if a remainder is left that its requests do not fit into.
         let mut events = account.details().events;
-        let is_exhausted = self.update_exhaustion(quota, id, account, &mut events);
+        let is_exhausted = if is_frozen {
+            events.exhausted != EventState::Idle
+        } else {
+            self.update_exhaustion(quota, id, account, &mut events)
+        };
         if is_exhausted {
             reached = reached.max(highest_share(quota, |share| share <= Threshold::WHOLE));
         }

@@ -16,9 +16,10 @@ impl Account {
         self.used.saturating_add(self.details().overage)
     }
 
-    /// How much can be used without overage: the included amount, or else the limit, plus grants.
+    /// How much can be used without overage: the included amount, or else the limit, plus grants. What
+    /// earlier limits have paid counts instead, if that is more.
     pub(super) fn covered(&self) -> u64 {
-        let included = self.included.unwrap_or(self.limit);
+        let included = self.included_or_limit().max(self.details().earlier_limits.used);
         included.saturating_add(self.details().granted)
     }
 

@@ -166,6 +166,9 @@ impl Accounts {
         for change in self.missed_changes(quota, id) {
             if let Some(terms) = self.terms_after(quota, id.key, change.serial) {
                 account.archive_terms_if_changed(&terms, change.minute);
+                if self.keeps_grants_in(change.serial) {
+                    account.record_limit_before(quota, &terms);
+                }
                 account.set_terms(terms);
             }
         }

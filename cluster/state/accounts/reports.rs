@@ -71,6 +71,7 @@ impl Accounts {
             item.queued_since()
         };
         account.set_lease(Lease { holder, amount: item.retained, waiting_since });
+        account.limit_earlier_leases();
 
         // A full table rejects a new account only if there is nothing to record. Admitted usage is always
         // booked, even beyond the table's capacity.
@@ -100,6 +101,7 @@ impl Accounts {
         let credit_key = credit.as_ref().map(Credit::key);
         self.save(id, account);
         self.save_credit(id, credit);
+        self.continue_carry_over(id);
 
         if let Some(credit_key) = credit_key
             && has_waiting_requests
@@ -111,6 +113,8 @@ impl Accounts {
 
     /// Adds the item's usage, overage and losses to the account.
     pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
+        account.pay_from_earlier_leases(item.cost());
+
         if !self.old_rules().before_waivers()
             && let Some(waived) = item.waived()
         {

@@ -78,6 +78,7 @@ impl Accounts {
             .chain(in_parts(self.pledges.after(None), PART_MAX).map(AccountsPartV1::Pledges))
             .chain(self.pledges.cursor.map(AccountsPartV1::PledgeCursor))
             .chain(self.terms_parts().map(AccountsPartV1::Terms))
+            .chain(self.keeps_grants_after.map(AccountsPartV1::KeepsGrantsAfter))
     }
 
     fn block_parts(&self) -> impl Iterator<Item = AccountsPartV1> + Send {
@@ -216,6 +217,7 @@ impl Accounts {
             }
             AccountsPartV1::HistorySweep(sweep) => self.history_sweep = sweep,
             AccountsPartV1::Terms(part) => self.restore_terms(part),
+            AccountsPartV1::KeepsGrantsAfter(serial) => self.keeps_grants_after = Some(serial),
             AccountsPartV1::Overrides(id, overrides) => self.restore_old_overrides(id, overrides),
             AccountsPartV1::Accounts(accounts) => {
                 self.restore_old_accounts(accounts.into_iter().map(|(id, account)| (id, account, None)))

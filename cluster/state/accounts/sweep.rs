@@ -60,12 +60,16 @@ impl Accounts {
         // A visit to a block takes longer, and covers many accounts.
         self.sweep_history(budget / 2);
 
-        let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
+        let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).map(|(id, _)| *id).collect();
         let is_end_of_pass = visited.len() < budget;
-        self.sweep.after = if is_end_of_pass { None } else { visited.last().map(|(id, _)| *id) };
+        self.sweep.after = if is_end_of_pass { None } else { visited.last().copied() };
 
-        for (id, account) in visited {
-            self.sweep_account(id, account);
+        for id in visited {
+            // This precedes the move to the history. It changes another account, so none is copied in advance.
+            self.continue_carry_over(id);
+            if let Some(account) = self.store.get(id).cloned() {
+                self.sweep_account(id, account);
+            }
         }
         if self.sweep.after.is_none() {
             self.finish_pass();

@@ -8,6 +8,7 @@ mod events;
 mod fixed_windows;
 mod grants;
 mod history;
+mod kept_grants;
 mod keyed_reports;
 mod local_usage;
 mod old_rules;

@@ -36,6 +36,8 @@ pub struct UsageRow {
     /// Oldest first.
     pub earlier_terms: Vec<EarlierTerms>,
     pub granted: u64,
+    /// The usage since the last reset that needed no grant and was no overage. It stays paid under a lower limit.
+    pub paid_by_limits: u64,
     /// The bill is `used` + `overage`.
     pub used: u64,
     /// For a concurrency limit: the number of requests that it would have rejected.
@@ -63,6 +65,18 @@ pub struct UsageRow {
 }
 
 impl UsageRow {
+    /// How much can be billed without overage or an overrun, grants included. `u64::MAX` if that is unlimited.
+    pub fn covered(&self) -> u64 {
+        let included = self.included.or(self.limit).unwrap_or(u64::MAX);
+        included.max(self.paid_by_limits).saturating_add(self.granted)
+    }
+
+    /// What is left of the grants and resets. The limit is spent first.
+    pub fn unspent_grants(&self) -> u64 {
+        let left = self.covered().saturating_sub(self.used);
+        left.min(self.granted).min(self.remaining.unwrap_or(u64::MAX))
+    }
+
     /// `None` for a concurrency limit.
     pub fn period(&self) -> Option<Period> {
         Some(self.bounds.to_period(self.quota.period?))
@@ -230,6 +244,12 @@ impl Accounts {
             drop(self.book_with_credit(quota, &mut account, &item, self.secret));
         }
 
+        // A final row is the same before and after the sweep has moved the last of its grants.
+        let carried_over = self.due_carry_over(quota, id, &account);
+        if carried_over > 0 && self.is_final(id) {
+            account.details_mut().granted -= carried_over;
+        }
+
         let balance = self.balance(quota, id, &account);
         let terms = account.terms();
         let remaining = if terms.limit().is_some() {
@@ -255,6 +275,7 @@ impl Accounts {
             included: terms.included,
             earlier_terms: self.plan_names.with_last_names(&details.earlier_terms),
             granted: details.granted,
+            paid_by_limits: account.paid_by_limits(),
             used: account.billed() - account.overage(),
             overage: account.overage(),
             paid_by_credit: account.details().paid_by_credit,

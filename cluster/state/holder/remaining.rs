@@ -34,7 +34,8 @@ pub(super) fn status(position: &Position<'_>, cell: Option<&Cell>) -> Status {
         let limit = included.saturating_add(balance.granted);
         let unbooked = cell.into_iter().flat_map(Cell::unbooked);
         let reserved_or_unbooked = unbooked.fold(reserved, |sum, usage| sum.saturating_add(usage.used));
-        let remaining = limit.saturating_sub(balance.used).saturating_sub(reserved_or_unbooked);
+        let covered = included.max(balance.used_under_earlier_limits).saturating_add(balance.granted);
+        let remaining = covered.saturating_sub(balance.used).saturating_sub(reserved_or_unbooked);
         Included { limit, remaining }
     });
 

@@ -7,11 +7,14 @@
 //! | parts of their own | 9 | `settled_losses` and `paid_by_credit` |
 //! | none | 10 | `pledged`, which is derived from the pledges |
 //! | [`BlockV1`](super::block::BlockV1) | 11 | all of the above and `standing`; fixed windows keep the older layouts |
+//! | [`KeptGrantsV1`], after the rows of a block | 12 | `earlier_limits` and `carry_over` |
 
 use config::ids::PlanName;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::account::{Account, Constraint, Details, Lease};
+use crate::accounts::carry_over::CarryOver;
+use crate::accounts::earlier_limits::EarlierLimits;
 use crate::accounts::notices::{EventState, Events, Shortfall};
 use crate::accounts::{AccountId, EarlierTerms, HolderId, Label, Minute, ModelUsage, SettledLosses, Terms};
 use crate::digest::Digester;
@@ -49,6 +52,25 @@ pub struct BillingV1 {
     overage_before_reset: u64,
     is_shadow_overage: bool,
     events: Events,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeptGrantsV1 {
+    earlier_limits: EarlierLimits,
+    carry_over: CarryOver,
+}
+
+impl KeptGrantsV1 {
+    /// `None` if both fields are at their defaults.
+    pub(super) fn of(&Details { earlier_limits, carry_over, .. }: &Details) -> Option<Self> {
+        let is_default = earlier_limits == EarlierLimits::NONE && carry_over == CarryOver::NONE;
+        if is_default { None } else { Some(Self { earlier_limits, carry_over }) }
+    }
+
+    pub(super) fn restore_into(self, details: &mut Details) {
+        details.earlier_limits = self.earlier_limits;
+        details.carry_over = self.carry_over;
+    }
 }
 
 impl From<&Account> for AccountV1 {
@@ -177,7 +199,7 @@ impl Account {
             digest_details(details, &mut digester);
         }
         digester.unless_default(&self.standing).unless_default(&details.paid_by_credit);
-        digester.unless_default(&BillingV1::of(self)).finish()
+        digester.unless_default(&BillingV1::of(self)).unless_default(&KeptGrantsV1::of(details)).finish()
     }
 }
 
@@ -260,7 +282,25 @@ struct ShortfallV1 {
     remaining: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "EarlierLimits")]
+struct EarlierLimitsV1 {
+    used: u64,
+    consumed: u64,
+    beyond: u64,
+    leased: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "CarryOver")]
+struct CarryOverV1 {
+    is_source: bool,
+    left_behind: u64,
+}
+
 stored_as! {
+    EarlierLimits => EarlierLimitsV1,
+    CarryOver => CarryOverV1,
     Lease => LeaseV1,
     Constraint => ConstraintV1,
     SettledLosses => SettledLossesV1,

@@ -66,8 +66,10 @@ pub enum AccountsPartV1 {
     HistorySweep(HistorySweep),
     /// What the preceding quotas need in order to look up terms.
     Terms(TermsPartV1),
-    /// Of a preceding quota. Protocol 12 introduced this variant.
+    /// Of a preceding quota. Protocol 12 introduced this variant and the next.
     Retention(LimitId, Retention),
+    /// The serial of the last change of terms that could take a grant.
+    KeepsGrantsAfter(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,14 +3,17 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::account::KeptGrantsV1;
 use crate::accounts::account::{Account, Constraint, Details, Lease};
 use crate::accounts::block::Block;
+use crate::accounts::carry_over::CarryOver;
+use crate::accounts::earlier_limits::EarlierLimits;
 use crate::accounts::history::HistorySweep;
 use crate::accounts::notices::{EventState, Events};
 use crate::accounts::standing::Standing;
 use crate::accounts::{AccountId, EarlierTerms, Label, Minute, ModelUsage, PeriodId, SettledLosses, Terms};
 use crate::blob::Blob;
-use crate::codec;
+use crate::codec::{self, CodecError};
 use crate::digest::Digester;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,9 @@ pub(crate) struct RowV1<T = Terms> {
     /// Whether the webhook for the final bill was delivered.
     pub is_announced: bool,
     extras: Option<Box<ExtrasV1>>,
+    /// It is stored after the rows; see [`encode_rows`].
+    #[serde(skip)]
+    kept_grants: Option<Box<KeptGrantsV1>>,
 }
 
 /// What an ordinary account does not have.
@@ -60,7 +66,8 @@ struct ExtrasV1 {
     events: Option<Events>,
 }
 
-/// Encodes a `Vec<RowV1<Option<Terms>>>`, in which `None` repeats the terms of the preceding row.
+/// Encodes a `Vec<RowV1<Option<Terms>>>`, in which `None` repeats the terms of the preceding row. If
+/// any row has `kept_grants`, a `Vec<Option<KeptGrantsV1>>` follows, with one item for each row.
 pub(crate) fn encode_rows(rows: Vec<RowV1>) -> Vec<u8> {
     let mut previous = None;
     let mut if_changed = |terms: Terms| {
@@ -72,12 +79,21 @@ pub(crate) fn encode_rows(rows: Vec<RowV1>) -> Vec<u8> {
     };
 
     let stored: Vec<_> = rows.into_iter().map(|row| row.with_terms(&mut if_changed)).collect();
-    codec::encode(&stored)
+    let mut bytes = codec::encode(&stored);
+    if stored.iter().any(|row| row.kept_grants.is_some()) {
+        bytes.extend(codec::encode(&Vec::from_iter(stored.iter().map(|row| &row.kept_grants))));
+    }
+    bytes
 }
 
 /// `None` unless the bytes come from [`encode_rows`].
 pub(crate) fn decode_rows(bytes: &[u8]) -> Option<Vec<RowV1>> {
-    let stored: Vec<RowV1<Option<Terms>>> = codec::decode_stored(bytes).ok()?;
+    let (stored, kept_grants): (Vec<RowV1<Option<Terms>>>, Vec<_>) = match codec::decode_stored(bytes) {
+        Ok(stored) => (stored, Vec::new()),
+        Err(CodecError::Rest { .. }) => codec::decode_stored(bytes).ok()?,
+        Err(_) => return None,
+    };
+    let mut kept_grants = kept_grants.into_iter();
 
     let mut rows: Vec<RowV1> = Vec::with_capacity(stored.len());
     for mut row in stored {
@@ -85,6 +101,7 @@ pub(crate) fn decode_rows(bytes: &[u8]) -> Option<Vec<RowV1>> {
             Some(terms) => terms,
             None => rows.last()?.terms.clone(),
         };
+        row.kept_grants = kept_grants.next().flatten();
         rows.push(row.with_terms(|_| terms));
     }
     Some(rows)
@@ -97,8 +114,8 @@ fn ordinary_events(is_announced: bool) -> Events {
 
 impl<T> RowV1<T> {
     fn with_terms<U>(self, convert: impl FnOnce(T) -> U) -> RowV1<U> {
-        let Self { period, terms, used, crashes, is_announced, extras } = self;
-        RowV1 { period, terms: convert(terms), used, crashes, is_announced, extras }
+        let Self { period, terms, used, crashes, is_announced, extras, kept_grants } = self;
+        RowV1 { period, terms: convert(terms), used, crashes, is_announced, extras, kept_grants }
     }
 }
 
@@ -135,6 +152,7 @@ impl RowV1 {
             crashes: account.crashes,
             is_announced,
             extras: if extras == ExtrasV1::default() { None } else { Some(Box::new(extras)) },
+            kept_grants: KeptGrantsV1::of(details).map(Box::new),
         }
     }
 
@@ -144,7 +162,7 @@ impl RowV1 {
         account.standing = block.standing;
         account.used = self.used;
         account.crashes = self.crashes;
-        if self.extras.is_none() && !self.is_announced {
+        if self.extras.is_none() && self.kept_grants.is_none() && !self.is_announced {
             return account;
         }
 
@@ -161,6 +179,8 @@ impl RowV1 {
             settled_losses: extras.settled_losses,
             granted: extras.granted,
             restored: extras.restored,
+            earlier_limits: EarlierLimits::NONE,
+            carry_over: CarryOver::NONE,
             earlier_terms: extras.earlier_terms,
             models: extras.models,
             paid_by_credit: extras.paid_by_credit,
@@ -173,6 +193,9 @@ impl RowV1 {
             notified: extras.notified,
             events: extras.events.unwrap_or(ordinary_events(self.is_announced)),
         };
+        if let Some(kept_grants) = self.kept_grants {
+            kept_grants.restore_into(account.details_mut());
+        }
         account
     }
 }

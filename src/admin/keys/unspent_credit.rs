@@ -70,9 +70,7 @@ fn unspent(accounts: &Accounts, row: &UsageRow) -> u64 {
     if row.granted == 0 {
         return 0;
     }
-    let covered = row.included.or(row.limit).unwrap_or(u64::MAX).saturating_add(row.granted);
-    let left = covered.saturating_sub(row.used).min(row.remaining.unwrap_or(u64::MAX));
     let resets =
         accounts.grants(None, |key| key == row.id.key).filter(|it| it.is_reset && it.account == row.id);
-    left.min(row.granted.saturating_sub(resets.map(|reset| reset.amount).sum()))
+    row.unspent_grants().min(row.granted.saturating_sub(resets.map(|reset| reset.amount).sum()))
 }

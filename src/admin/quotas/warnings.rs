@@ -36,11 +36,9 @@ pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
     Some("The key's limit is `unlimited`, so this changes neither what it can use nor its bill.".to_owned())
 }
 
-/// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher
-/// limit.
+/// The key had used more than its limit and grants: as overage, or by an overrun or an overdraft.
 pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
-    let covered = before.included.or(before.limit)?.saturating_add(before.granted);
-    let excess = before.used.saturating_add(before.overage).saturating_sub(covered);
+    let excess = before.used.saturating_add(before.overage).saturating_sub(before.covered());
     if excess == 0 || grant.is_reset {
         return None;
     }
@@ -48,11 +46,7 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     let unit = grant.quota.unit;
     let advice = match excess.saturating_sub(before.overage) {
         0 => "That reduces the overage. If the grant was a mistake, invoice that amount by hand.".to_owned(),
-        rest => format!(
-            "{} {unit} of that usage are not overage, as after a downgrade. Grant that much more, so that \
-             the customer does not pay for it twice.",
-            unit.unscale(rest)
-        ),
+        rest => format!("{} {unit} of that usage exceeded a hard limit.", unit.unscale(rest)),
     };
     Some(format!(
         "The key had used {} {unit} more than its limit and grants, so {} of this grant are spent at once, \

@@ -1,6 +1,6 @@
 //! Validates the closure of a tenant's period, and finds its side effects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::tenants::{ClosePeriod, ClosedQuotaPeriod, PeriodsClosed, TenantPatches};
 use config::ids::{QuotaName, TenantId};
@@ -124,29 +124,5 @@ fn warnings(context: &TenantContext, closure: &PeriodClosure) -> Result<Vec<Stri
         prepare::check(context, &records)?;
         warnings.extend(impact::report(context, &records, WriteKind::Closure(closure)).warnings);
     }
-    warnings.extend(expiring_grants(context, closure));
     Ok(warnings)
-}
-
-/// One warning for each quota in which the tenant has unspent grants.
-fn expiring_grants(context: &TenantContext, closure: &PeriodClosure) -> Vec<String> {
-    let keys = closure.keys(&context.secret());
-    let grants = context.accounts.grants(None, |key| {
-        keys.iter().any(|closed| closed.limit == key.limit && closed.tenant == key.tenant)
-    });
-
-    let mut unspent = BTreeMap::new();
-    for grant in grants.filter(|grant| grant.left > 0) {
-        let (_, sum) = unspent.entry(grant.quota.name.clone()).or_insert((grant.quota.unit, 0_u64));
-        *sum = sum.saturating_add(grant.left);
-    }
-
-    let warnings = unspent.into_iter().map(|(quota, (unit, sum))| {
-        format!(
-            "Unspent grants of {} {unit} in quota {quota} expire with the period. To carry them over, grant \
-             that amount again with `quorumgate quota grant`.",
-            unit.unscale(sum)
-        )
-    });
-    warnings.collect()
 }

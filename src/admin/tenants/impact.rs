@@ -10,7 +10,7 @@ use config::amount::{Amount, Decimal};
 use config::ids::TenantId;
 use config::period::PeriodKind;
 use config::quota::{KeyPart, LimitValue, Mode, Quota, QuotaKind};
-use control::limit_change::{GrantCheck, on_account};
+use control::limit_change::on_account;
 use state::accounts::{AccountId, Minute, UsageRow};
 use state::ids::LimitId;
 use state::key::limit_id;
@@ -33,13 +33,7 @@ pub(super) enum WriteKind<'a> {
 
 /// The effects of giving tenants the settings in `records`.
 pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: WriteKind<'_>) -> TenantsSet {
-    let mut analysis = Analysis {
-        context,
-        write,
-        grants: GrantCheck::new(&context.accounts),
-        found: BTreeMap::new(),
-        composite: BTreeMap::new(),
-    };
+    let mut analysis = Analysis { context, write, found: BTreeMap::new(), composite: BTreeMap::new() };
 
     let mut changed = 0;
     for after in records {
@@ -76,7 +70,6 @@ pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: W
 struct Analysis<'a> {
     context: &'a TenantContext,
     write: WriteKind<'a>,
-    grants: GrantCheck<'a>,
     found: BTreeMap<Kind, BTreeMap<&'a TenantId, Vec<String>>>,
     /// The new limits in quotas whose key has further parts, by quota and tenant hash.
     composite: BTreeMap<(LimitId, u64), (&'a TenantId, Amount)>,
@@ -299,13 +292,6 @@ impl<'a> Analysis<'a> {
                 id,
                 format!("{}: {} {unit}", row.quota.name, unit.unscale(row.used)),
             );
-        }
-
-        let consumed = self.grants.consumed(row, limit);
-        if consumed > 0 {
-            let unit = row.quota.unit;
-            let detail = format!("{}: {} {unit}", row.quota.name, unit.unscale(consumed));
-            self.add(Kind::GrantsConsumed, id, detail);
         }
 
         for (kind, detail) in on_account(row, limit, row.quota.mode) {

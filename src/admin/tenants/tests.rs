@@ -342,7 +342,7 @@ fn a_new_limit_is_compared_with_usage_and_overage() {
 }
 
 #[test]
-fn a_lower_limit_reports_the_grants_that_it_consumes() {
+fn a_lower_limit_reports_that_the_grants_are_left() {
     for period in ["month", "never"] {
         let mut cluster =
             TestCluster::new(&format!("quotas: {{q: {{key: tenant, limit: 10, period: {period}}}}}"));
@@ -361,7 +361,7 @@ fn a_lower_limit_reports_the_grants_that_it_consumes() {
         };
         let report = prepare::replace(&context, "tenants: {acme: {limits: {q: 6}}}").unwrap().report;
         let warnings = report.warnings.join("\n");
-        assert!(warnings.contains("consumes unspent grants of 1 tenant: acme (q: 4 requests)"), "{warnings}");
+        assert!(warnings.contains("q: 10 used of 6, 7 left"), "{warnings}");
         assert_eq!(warnings.contains("period-end"), period == "month", "{warnings}");
     }
 }

@@ -25,7 +25,6 @@ pub enum TenantImpactKind {
     AnchorRemoved,
     PeriodMoved,
     UsageCarriedOver,
-    GrantsConsumed,
     CreditReduced,
     OverageReduced,
     PrepaidOverageReduced,
@@ -58,11 +57,6 @@ impl TenantImpactKind {
                 "counts earlier usage against the new included amount of",
                 "That can cause overage. To start a subscription with a usage of 0, use `quorumgate tenant \
                  close-period`.",
-            ),
-            Self::GrantsConsumed => (
-                "consumes unspent grants of",
-                "Grants pay for the usage above the new limit. To keep them, use the previous limit, or \
-                 cover that usage with `quorumgate quota grant`.",
             ),
             Self::CreditReduced => (
                 "reduces the prepaid credit of",

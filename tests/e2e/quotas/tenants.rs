@@ -314,7 +314,7 @@ fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
     };
     cluster.spend(4, "/many", &token);
     ok(&cluster.run(&["quota", "grant", "monthly", "--tenant", "acme", "7", "--id", "top-up"]));
-    assert_contains(&tenant(&cluster, "close-period acme --dry-run"), "Unspent grants of 7 requests");
+    assert_contains(&tenant(&cluster, "close-period acme --dry-run"), "monthly: period");
     wait_for_row("current", "4", Value::Null);
     let carried_over =
         cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 8, up_to: 50}", "--dry-run"]);
@@ -332,6 +332,9 @@ fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
     // then each period has its own requests and plan
     wait_for_row("previous", "4", Value::Null);
     wait_for_row("current", "2", json!("gold"));
+    cluster.wait(0, "/v1/usage?tenant=acme", "the top-up has moved", |it| {
+        it.json()["usage"][0]["granted"] == "7"
+    });
     assert_contains(&ok(&cluster.run(&["audit"])), "POST /v1/tenants/acme/close-period id=evt-1");
 
     // and mistakes are reported

@@ -280,7 +280,10 @@ fn packing_changes_no_row_and_no_order() {
 
     assert_eq!([plain.counts(), packed.counts()], [(74, 0), (2, 72)]);
     let rows = packed.rows();
-    assert_eq!(rows, plain.rows());
+    // Only the newer protocol records what the limit before the downgrade has paid.
+    let comparable = |row| UsageRow { paid_by_limits: 0, ..row };
+    let [new, old] = [&packed, &plain].map(|it| Vec::from_iter(it.rows().into_iter().map(comparable)));
+    assert_eq!(new, old);
 
     let acme = packed.key("q", "acme");
     let of_acme = |rows: &[UsageRow]| Vec::from_iter(rows.iter().filter(|row| row.id.key == acme).cloned());

@@ -96,6 +96,40 @@ fn all_bounds_hold_across_closed_periods() {
 }
 
 #[test]
+fn a_grant_is_spent_once_across_closed_periods_and_its_rest_is_kept() {
+    const GRANT: u64 = 20_000;
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut rig = rig(seed, "q: {key: tenant, limit: 300, period: month, on_crash: deduct}");
+        rig.ledger.adjust("order", "q", "acme", AdjustmentKind::Grant(GRANT)).expect("a new ID");
+        let rows = run(&mut rig);
+
+        let mut spent = 0;
+        for row in &rows {
+            assert_eq!(row.granted, (row.used + row.lost).saturating_sub(300), "{row:?}");
+            spent += row.granted;
+        }
+        let kept = rig.ledger.row("q", "acme").granted;
+        assert!(spent > 0 && kept > 0, "{spent} were spent, and {kept} kept");
+        assert_eq!(rig.ledger.accounts().usage(None).map(|row| row.granted).sum::<u64>(), GRANT);
+    }
+}
+
+#[test]
+fn nodes_admit_exactly_the_grant_after_a_downgrade() {
+    let quotas = |limit: u64| format!("q: {{key: tenant, limit: {limit}, period: month}}");
+    let mut rig = Rig::new(0, NODES, &quotas(10_000));
+    send(&mut rig, 700, 1);
+    rig.run(15_000);
+    rig.ledger.adjust("order", "q", "acme", AdjustmentKind::Grant(50)).expect("a new ID");
+
+    rig.ledger.configure(&quotas(400), "");
+    rig.run(1_000);
+    send(&mut rig, 60, 1);
+    assert_eq!(rig.admitted(), 750);
+}
+
+#[test]
 fn all_bounds_hold_with_credit_before_overage() {
     let quotas = "q: {key: tenant, limit: {included: 200, up_to: 99999}, \
         period: month, overflow: credit, overflow_after: included},

@@ -21,13 +21,13 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
 
 /// An amount in the ledger's unit, and who has it.
 #[derive(Default)]
-pub(super) struct Total {
-    pub amount: u64,
+struct Total {
+    amount: u64,
     of: Affected,
 }
 
 impl Total {
-    pub fn add(&mut self, row: &UsageRow, amount: u64) {
+    fn add(&mut self, row: &UsageRow, amount: u64) {
         if amount > 0 {
             self.amount = self.amount.saturating_add(amount);
             self.of.add_row(row);
@@ -35,7 +35,7 @@ impl Total {
     }
 
     /// A sentence with a leading space, or nothing for an amount of 0.
-    pub fn describe(&self, what: &str, quota: &Quota) -> String {
+    fn describe(&self, what: &str, quota: &Quota) -> String {
         match self.amount {
             0 => String::new(),
             amount => format!(" {what}: {} {} of {}.", quota.unit.unscale(amount), quota.unit, self.of),
@@ -65,11 +65,8 @@ impl Balances {
 
         let rows = change.accounts.open_usage_where(None, |id| quotas.contains(&id.key.limit));
         for row in rows.filter(|row| !row.bounds.has_ended_by(minute) && is_affected(row)) {
-            // The limit is spent before the grants.
-            let spent = row.included.or(row.limit).map_or(0, |limit| row.used.saturating_sub(limit));
-            let unspent = row.granted.saturating_sub(spent).min(row.remaining.unwrap_or(u64::MAX));
             let balances = all.entry(row.id.key.limit).or_default();
-            balances.credit.add(&row, unspent);
+            balances.credit.add(&row, row.unspent_grants());
             balances.usage.add(&row, row.used.saturating_add(row.overage));
         }
         all

@@ -1,4 +1,4 @@
-//! What new effective limits do to the grants, usage and overage of the current period.
+//! What new effective limits do to the usage and overage of the current period.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,8 @@ use quota::named_key::API_KEY;
 use state::accounts::UsageRow;
 use state::ids::LimitId;
 
-use super::accounts::Total;
 use super::{Affected, Comparison, Losses};
-use crate::limit_change::{GrantCheck, on_account};
+use crate::limit_change::on_account;
 
 pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     let quotas = candidates(change);
@@ -23,8 +22,6 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     }
     let Some(minute) = change.accounts.calendar() else { return };
 
-    let grants = GrantCheck::new(change.accounts);
-    let mut consumed = BTreeMap::<LimitId, Total>::new();
     let mut impacts = BTreeMap::<(LimitId, Kind), Impact>::new();
     let current_rows = change.accounts.open_usage_where(None, |id| {
         quotas.contains_key(&id.key.limit)
@@ -38,7 +35,6 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
             continue;
         };
 
-        consumed.entry(id).or_default().add(&row, grants.consumed(&row, limit));
         for (kind, detail) in on_account(&row, limit, quota.mode) {
             // Prepaid credit usually has a limit of 0, which is not meant to block.
             if kind != Kind::NotBlocked || quota.period != Some(PeriodKind::Never) {
@@ -47,12 +43,6 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
         }
     }
 
-    for (id, total) in consumed.iter().filter(|(_, total)| total.amount > 0) {
-        let quota = quotas[id];
-        let lost = total.describe("Unspent credit that is lost", quota);
-        let (_, advice) = Kind::GrantsConsumed.wording();
-        losses.destructive.push(format!("Quota \"{}\" gets a lower limit.{lost} {advice}", quota.name));
-    }
     losses.others.extend(impacts.iter().map(|((id, kind), impact)| impact.describe(*kind, quotas[id])));
 }
 

@@ -294,36 +294,22 @@ fn losses_after_usage(sections: &str, adjustments: &[AdjustmentKind], from: &str
 }
 
 #[test]
-fn a_lower_effective_limit_that_consumes_grants_is_destructive() {
+fn a_lower_effective_limit_takes_no_grant_and_needs_no_flag() {
     let quota = "quotas: {q: {key: tenant, limit: 10, period: never}}\n";
     let plan = "plans: {gold: {limits: {q: 20}}, free: {limits: {q: 3}}}\ntenants: {acme: {plan: gold}}";
-    for (overrides, from, to, lost) in [
-        ("", "10", "0", Some(8)),
-        ("", "10", "{included: 6, up_to: 50}", Some(4)),
-        ("", "q: {key: tenant, limit: 10", "r: {renamed_from: q, key: tenant, limit: 8", Some(2)),
-        (plan, "10", "0", None),
-        (plan, "20", "10", None),
-        (plan, "20", "5", Some(5)),
-        (plan, "plan: gold", "plan: free", Some(7)),
-        ("tenants: {acme: {limits: {q: unlimited}}}", "unlimited", "7", Some(3)),
+    for (overrides, from, to) in [
+        ("", "10", "0"),
+        ("", "q: {key: tenant, limit: 10", "r: {renamed_from: q, key: tenant, limit: 8"),
+        (plan, "20", "5"),
+        (plan, "plan: gold", "plan: free"),
+        ("tenants: {acme: {limits: {q: unlimited}}}", "unlimited", "7"),
     ] {
         let losses =
             losses_after_usage(&format!("{quota}{overrides}"), &[AdjustmentKind::Grant(8)], from, to);
         let warnings = losses.warnings().join("\n");
-        assert_eq!(losses.is_destructive(), lost.is_some(), "{to}: {warnings}");
-        assert!(
-            lost.is_none_or(|lost| warnings.contains(&format!("lost: {lost} requests of 1 tenant (acme)"))),
-            "{warnings}"
-        );
+        assert!(!losses.is_destructive() && warnings.contains(", 8 left"), "{to}: {warnings}");
         assert!(!warnings.contains("period-end"), "{warnings}");
     }
-}
-
-#[test]
-fn a_reset_is_not_credit_that_a_lower_limit_consumes() {
-    let quota = "quotas: {q: {key: tenant, limit: 10, period: month}}";
-    let losses = losses_after_usage(quota, &[AdjustmentKind::Reset, AdjustmentKind::Grant(8)], "10", "0");
-    assert!(!losses.is_destructive(), "{losses:?}");
 }
 
 #[test]
