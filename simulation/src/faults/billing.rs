@@ -42,6 +42,10 @@ pub fn with_billing(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -
     if generator.random.one_in(3) {
         generator.schedule_wave();
     }
+    generator.random = Random::new(seed, "top-ups");
+    if generator.random.one_in(2) {
+        generator.top_up_and_change_plans();
+    }
 
     let mut faults = generator.faults;
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms <= until_ms);
@@ -92,6 +96,36 @@ impl Generator<'_> {
                 self.change(at_ms + 2_000, tenant, TenantChange::Unschedule);
             }
             self.change(at_ms, tenant, change);
+        }
+    }
+
+    /// Sells a tenant a grant that outlasts its limit, and then moves it from plan to plan while it spends that.
+    fn top_up_and_change_plans(&mut self) {
+        let setup = self.setup;
+        let plans = &setup.gateway[0].document.plans;
+        let is_customer = |it: &&ClientPlan| it.tenants == 1 && it.tenant != PREPAYER;
+        let clients = Vec::from_iter(setup.clients.iter().filter(is_customer));
+        if plans.is_empty() || clients.is_empty() {
+            return;
+        }
+        let client = *self.random.pick(&clients);
+
+        let mut at_ms = self.random.within(1_000..=5_000);
+        for quota in budgets(setup, client) {
+            let quota = quota.name.to_string();
+            let amount = *self.random.pick(&[40, 300]);
+            let grant = FaultKind::QuotaGrant { quota, tenant: client.tenant.clone(), amount };
+            self.faults.push(momentary(at_ms, grant));
+        }
+
+        // Its closures already change its plan.
+        if client.tenant == SUBSCRIBER {
+            return;
+        }
+        for _ in 0..3 {
+            at_ms += self.random.within(500..=5_000);
+            let plan = self.random.pick(plans).name.clone();
+            self.change(at_ms, &client.tenant, TenantChange::Plan(plan));
         }
     }
 

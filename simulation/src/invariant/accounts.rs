@@ -30,6 +30,7 @@ mod known_tenants;
 mod late_costs;
 mod local_shares;
 mod overflow;
+mod paid_grants;
 mod period;
 mod queue;
 mod rejections;
@@ -63,7 +64,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 31] = [
+const CHECKS: [(&str, Check); 32] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("closed-periods", closed_periods::check),
@@ -91,6 +92,7 @@ const CHECKS: [(&str, Check); 31] = [
     ("forgiveness", forgiveness::check),
     ("credit", credit_deductions::check),
     ("full-use", rejections::check_full_use),
+    ("paid-grants", paid_grants::check),
     ("slots", concurrency::check_slots_return),
     ("starvation", starvation::check),
     ("queue", queue::check),

@@ -46,7 +46,7 @@ impl<'b> Account<'b> {
         steps.start() <= own.end() && own.start() <= steps.end()
     }
 
-    fn contains(&self, steps: &RangeInclusive<usize>) -> bool {
+    pub fn contains(&self, steps: &RangeInclusive<usize>) -> bool {
         let own = self.steps();
         own.contains(steps.start()) && own.contains(steps.end())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::usage::UsageRow;
+use config::protocol::Feature;
 use config::route::Access;
 
 use super::abandoned::{self, HangBounds};
@@ -21,7 +22,7 @@ use crate::invariant::limit_changes::LimitChanges;
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
-use crate::setup::Setup;
+use crate::setup::{Setup, UPGRADE_FROM};
 
 /// A node has noticed within this time that a client has disconnected, and has cancelled its request.
 const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
@@ -103,6 +104,8 @@ pub struct History {
     pub setup: Setup,
     pub exceeds_drift_bound: bool,
     pub members_min: u64,
+    /// Grants outlast the changes that are sent from then on. [`NEVER`] while the protocol is too old for that.
+    pub keeps_grants_from: TrueNs,
     /// The time of the last event.
     pub now: TrueNs,
     /// In the order in which they were sent.
@@ -130,10 +133,12 @@ pub struct History {
 
 impl History {
     pub fn new(plan: &Plan) -> Self {
+        let lacks_kept_grants = plan.has_upgrades() && UPGRADE_FROM < Feature::KeptGrants.since().into();
         Self {
             setup: plan.setup.clone(),
             exceeds_drift_bound: exceeds_drift_bound(plan),
             members_min: plan.members_min(),
+            keeps_grants_from: if lacks_kept_grants { NEVER } else { 0 },
             now: 0,
             traces: Vec::new(),
             indexes: BTreeMap::new(),
@@ -191,6 +196,9 @@ impl History {
             Event::UsagePending(row) => self.pending_rows.push((at, (**row).clone())),
             Event::CurrentUsageRead(row) => self.current_rows.push((at, (**row).clone())),
             Event::UsageRead(row) => self.rows.push((at, (**row).clone())),
+            Event::ProtocolSwitched { protocol } if *protocol >= Feature::KeptGrants.since().into() => {
+                self.keeps_grants_from = self.keeps_grants_from.min(at);
+            }
             Event::AuditBegan => self.audit_began = at,
             Event::AuditEnded => self.audited = Some(self.audit_began),
             _ => drop(self.observe_request(at, event)),

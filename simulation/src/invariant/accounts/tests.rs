@@ -195,7 +195,7 @@ fn row(quota: &str, start: Option<&str>, used: u64) -> UsageRow {
         overage: "0".to_owned(),
         lost: "0".to_owned(),
         unit: "requests".to_owned(),
-        // Only that of credit is checked.
+        // It is checked only for credit, and in a row with grants.
         remaining: 250_u64.saturating_sub(used).to_string(),
         ..UsageRow::default()
     }
@@ -335,7 +335,8 @@ fn losses_are_bounded_and_a_missing_cost_is_one() {
 fn grants_and_resets_are_applied_once() {
     let granted = |grant: Option<u64>, amount: u64| {
         let run = Run::new().serve(1_000, "calls", 2).adjust(9_000, grant).serve(9_500, "calls", 1);
-        run.audit([UsageRow { granted: amount.to_string(), ..calls(3) }]).verdict()
+        run.audit([UsageRow { granted: amount.to_string(), remaining: amount.to_string(), ..calls(3) }])
+            .verdict()
     };
     assert_eq!([0, 5, 10].map(|amount| granted(Some(5), amount)), ["grants", "ok", "grants"]);
     assert_eq!([0, 2, 3].map(|amount| granted(None, amount)), ["grants", "ok", "grants"]);

@@ -1,7 +1,8 @@
 //! `voids`: a void removes what is left of its grant, and reports the same amount when it is repeated.
 //!
 //! A key spends its limit first, and then its grants, oldest first. With a limit of 10, grants of 5 and 20,
-//! and 12 used, a void of the first grant removes 3. What nodes hold is not removed.
+//! and 12 used, a void of the first grant removes 3. What nodes hold is not removed. What an earlier, higher
+//! limit has paid stays paid.
 
 use super::account::Account;
 use super::books::Books;
@@ -36,7 +37,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
 /// What was left of a grant at some time of an interval, and was held by no node.
 fn left(account: &Account<'_>, grant: &AdjustmentTrace, amount: u128, during: Interval) -> Bounds {
     let mut spent_first = account.key.included(during);
-    spent_first.max += account.restored_max();
+    spent_first.max = account.key.included(Interval { from: 0, ..during }).max + account.restored_max();
     for other in account.grants().filter(|other| other.adjustment.id != grant.adjustment.id) {
         let granted = account.grant_amount(other).unwrap_or(0);
         let voided = account.voided(other);

@@ -56,6 +56,7 @@ fn a_grant_may_pay_for_overage_but_a_reset_may_not() {
         included: Some("2".to_owned()),
         overage: overage.to_string(),
         granted: granted.to_string(),
+        remaining: granted.to_string(),
         ..calls(3 - overage)
     };
     let run = soft().serve(1_000, "calls", 3).with(8_000, Event::CurrentUsageRead(bill(1, 0).into()));
@@ -195,6 +196,47 @@ fn a_closed_period_bills_exactly_the_requests_before_the_closure_under_the_old_p
         assert_eq!(run.clone().audit(rows).verdict(), "closed-periods");
     }
     assert_eq!(run.with(5_000, closed_at("2026-03-29T22:01:00Z")).verdict(), "closed-periods");
+}
+
+#[test]
+fn a_downgrade_leaves_exactly_the_unspent_grant() {
+    let run = Run::replacing("limit: 3,", "limit: 4,")
+        .serve(1_000, "calls", 3)
+        .adjust(5_000, Some(5))
+        .change(9_000, "plan small");
+    let verdict = |run: &Run, remaining: u64| {
+        let row = UsageRow { granted: "5".to_owned(), remaining: remaining.to_string(), ..calls(3) };
+        run.clone().audit([on_small_plan(row)]).verdict()
+    };
+    assert_eq!([4, 5, 6].map(|remaining| verdict(&run, remaining)), ["paid-grants", "ok", "paid-grants"]);
+
+    let rejected_after = |spent| run.clone().serve(15_000, "calls", spent).reject(20_000, "calls", EXHAUSTED);
+    assert_eq!([4, 5].map(|spent| rejected_after(spent).verdict()), ["paid-grants", "ok"]);
+
+    // The previous protocol lets a downgrade take it.
+    let mut upgraded = run;
+    upgraded.plan.faults.push("at 1s upgrade node-1".parse().expect("a valid fault"));
+    let switched_at = |ms| verdict(&upgraded.clone().with(ms, Event::ProtocolSwitched { protocol: 12 }), 4);
+    assert_eq!([8_000, 10_000].map(switched_at), ["paid-grants", "ok"]);
+}
+
+#[test]
+fn a_closure_moves_the_unspent_grant_once() {
+    const END: &str = "2026-03-29T22:00:00Z";
+    let run = Run::replacing("period: day, time_zone: Europe/Berlin", "period: month")
+        .adjust(500, Some(5))
+        .serve(1_000, "calls", 3)
+        .change(9_000, "subscribe small")
+        .with(9_005, Event::PeriodClosed { id: 9_000, quota: "calls".into(), end: END.into() });
+    let verdict = |[kept, moved]: [u64; 2]| {
+        let closed = row("calls", Some("2026-03-01T00:00:00Z"), 3);
+        let next = UsageRow { period_end: Some("2026-04-01T00:00:00Z".into()), ..row("calls", Some(END), 0) };
+        let closed = UsageRow { granted: kept.to_string(), is_final: true, ..closed };
+        run.clone().audit([closed, UsageRow { granted: moved.to_string(), ..next }]).verdict()
+    };
+
+    assert_eq!(verdict([0, 5]), "ok");
+    assert_eq!([[5, 0], [0, 4], [0, 6]].map(verdict), ["paid-grants"; 3]);
 }
 
 #[test]

@@ -36,8 +36,9 @@ fn credit_pays_nothing_while_the_included_amount_has_room() {
 
 #[test]
 fn credit_pays_nothing_while_a_grant_has_room() {
-    let granted = |used, paid: u64| UsageRow {
+    let granted = |used: u64, paid: u64| UsageRow {
         granted: "2".to_owned(),
+        remaining: (5 - used).to_string(),
         paid_by_credit: Some(paid.to_string()),
         ..calls(used)
     };
