@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use auth::secrets::{self, Secret, SecretError};
 use config::identity::SecretSource;
+use config::upstream::UpstreamTls;
+use gateway_io::stream::tls_client::{self, TlsClientError};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use world::World;
@@ -28,6 +30,19 @@ pub struct SecretReader {
 impl SecretReader {
     pub fn new(world: World, folder: PathBuf) -> Self {
         Self { world, folder, reading: Arc::default() }
+    }
+
+    /// Why a connection could not use the files of one of `settings`. `None` also after a timeout.
+    pub async fn tls_error(&self, settings: Vec<UpstreamTls>) -> Option<TlsClientError> {
+        if settings.is_empty() {
+            return None;
+        }
+        let world = self.world.clone();
+        let folder = self.folder.clone();
+        self.read(move |_| {
+            settings.iter().find_map(|tls| tls_client::check_files(&world, &folder, tls).err())
+        })
+        .await?
     }
 
     /// Runs `work` on a blocking thread. `None` after a timeout.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use auth::secrets;
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, KeyMaterial, SecretSource};
+use config::upstream::UpstreamTls;
+use gateway_io::stream::tls_client::TlsClientError;
 use state::proposal::ProposeError;
 use state::revisions::{ChangeKind, RevisionNote};
 use state::view::View;
@@ -27,14 +29,16 @@ const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub enum SecretGap {
     #[error("{node} cannot read the {}", secrets::describe(secret))]
     Missing { node: String, secret: SecretSource },
+    #[error("{node} cannot use the TLS files of an upstream: {error}")]
+    InvalidTls { node: String, error: TlsClientError },
     #[error("{node} has not reported its secrets; it may be down")]
     Unknown { node: String },
 }
 
 impl SecretGap {
-    /// Whether the node is running, and has reported that it lacks the secret.
+    /// Whether the node is running, and has reported that it lacks the secret or cannot use it.
     pub fn is_certain(&self) -> bool {
-        matches!(self, Self::Missing { .. })
+        !matches!(self, Self::Unknown { .. })
     }
 
     /// `missing` is `None` if the node has not reported.
@@ -47,8 +51,20 @@ impl SecretGap {
 }
 
 impl Monitor {
-    /// The members that lack a secret which `next` adds to the active configuration.
+    /// The members that lack a secret which `next` adds to the active configuration. Only this node also checks
+    /// the contents of TLS files.
     pub async fn secret_gaps(&self, view: &View, next: &GatewayConfiguration) -> Vec<SecretGap> {
+        let mut gaps = self.members_without_secret(view, next).await;
+        if !gaps.iter().any(SecretGap::is_certain) {
+            let active = view.configuration.as_deref().map_or_default(tls_with_files);
+            let mut changed = tls_with_files(next);
+            changed.retain(|tls| !active.contains(tls));
+            gaps.extend(self.invalid_tls(changed).await);
+        }
+        gaps
+    }
+
+    async fn members_without_secret(&self, view: &View, next: &GatewayConfiguration) -> Vec<SecretGap> {
         let active = view.configuration.as_deref().map_or_default(sources);
         let added = &sources(next) - &active;
         if added.is_empty() {
@@ -66,10 +82,19 @@ impl Monitor {
         view.members.iter().map(|member| member.name.to_string()).filter_map(gap).collect()
     }
 
-    /// A secret of the active configuration that this node lacks.
+    /// A secret of the active configuration that this node lacks, or a TLS file that it cannot use.
     pub(super) async fn own_secret_gap(&self, view: &View) -> Option<SecretGap> {
-        let missing = self.missing_secrets(sources(view.configuration.as_deref()?)).await;
-        SecretGap::of(self.node.name.to_string(), missing)
+        let active = view.configuration.as_deref()?;
+        let missing = self.missing_secrets(sources(active)).await;
+        match SecretGap::of(self.node.name.to_string(), missing) {
+            Some(gap) => Some(gap),
+            None => self.invalid_tls(tls_with_files(active)).await,
+        }
+    }
+
+    async fn invalid_tls(&self, settings: Vec<UpstreamTls>) -> Option<SecretGap> {
+        let error = self.secrets.tls_error(settings).await?;
+        Some(SecretGap::InvalidTls { node: self.node.name.to_string(), error })
     }
 
     /// Why this node cannot read secrets of the active configuration, one error for each. `None` if the disk
@@ -173,6 +198,20 @@ fn signing_secrets(issuers: &[Issuer]) -> impl Iterator<Item = (&SecretSource, &
 
 fn fingerprints(issuers: &[Issuer]) -> Vec<Option<String>> {
     signing_secrets(issuers).map(|(_, fingerprint)| fingerprint.clone()).collect()
+}
+
+/// The distinct combinations of files that upstreams use for TLS, without their other settings.
+fn tls_with_files(document: &GatewayConfiguration) -> Vec<UpstreamTls> {
+    let mut distinct = Vec::new();
+    for tls in document.upstreams.iter().filter_map(|upstream| upstream.tls.as_ref()) {
+        let verify = tls.verify && tls.ca.is_some();
+        let files =
+            UpstreamTls { verify, ca: tls.ca.clone(), client: tls.client.clone(), ..Default::default() };
+        if (verify || files.client.is_some()) && !distinct.contains(&files) {
+            distinct.push(files);
+        }
+    }
+    distinct
 }
 
 /// The files for TLS to upstreams and identity providers.

@@ -52,6 +52,15 @@ pub fn reload() {
     RELOADS.fetch_add(1, Ordering::Relaxed);
 }
 
+/// Checks that a connection could use the files of `tls`. Blocks on the disk.
+///
+/// # Errors
+/// A file is unreadable or has no valid PEM block, or the key does not match the certificate.
+pub fn check_files(world: &World, folder: &Path, tls: &UpstreamTls) -> Result<(), TlsClientError> {
+    let files = Files::read(world.disk.as_ref(), folder, tls)?;
+    TlsClient::new(world.clone(), folder.to_owned(), tls.clone(), Protocol::Http1).compile(&files).map(drop)
+}
+
 /// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsClientError {

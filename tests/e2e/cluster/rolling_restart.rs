@@ -289,17 +289,21 @@ fn the_default_drain_delay_outlasts_three_checks_of_a_load_balancer() {
 
 #[test]
 fn an_unreadable_tls_file_of_an_upstream_fails_apply_the_startup_probe_and_join() {
-    // given a configuration that is accepted only once its file exists
+    // given a configuration that is accepted only once its file has a certificate
     let gateway = "upstreams: {shop: {endpoints: ['https://127.0.0.1:1'], tls: {ca: shop.pem}}}\n\
                    routes: [{name: shop, match: {path: /}, upstream: shop, access: public}]\n";
     let cluster = Cluster::start(1, GATEWAY);
     let file = cluster.folder.path().join("shop.pem");
     support::assert_fails(&cluster.apply(gateway), "shop.pem");
+    std::fs::write(&file, "404 Not Found").expect("written");
+    support::assert_fails(&cluster.apply(gateway), "shop.pem contains no valid PEM certificate");
     std::fs::copy(cluster.folder.path().join("pki/ca.pem"), &file).expect("copied");
     support::ok(&cluster.apply(gateway));
     support::ok(&cluster.cluster(0, &["join", "--strict"]));
 
-    // when the file disappears
+    // when the file is damaged, and then disappears
+    std::fs::write(&file, "404 Not Found").expect("written");
+    assert_eq!(cluster.admin(0, "/readyz/startup").status, 503);
     std::fs::remove_file(&file).expect("removed");
 
     // then the node holds up a rolling restart
