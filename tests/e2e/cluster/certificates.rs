@@ -77,6 +77,33 @@ fn expires_in(cluster: &Cluster, node: usize) -> Duration {
     Duration::from_secs(seconds)
 }
 
+/// Gives the first node a new key, and a certificate from the cluster's CA.
+fn install_certificate(cluster: &Cluster, expires: SystemTime) {
+    let read = |file: &str| std::fs::read_to_string(pki(cluster, "pki", file)).expect("created");
+    let ca_key = KeyPair::from_pem(&read("ca.key")).expect("a key");
+    let ca = Issuer::from_ca_cert_pem(&read("ca.pem"), ca_key).expect("a CA");
+    let key = KeyPair::generate().expect("a key");
+    let mut params = CertificateParams::new(["node-1".to_owned()]).expect("a DNS name");
+    params.not_after = expires.into();
+    let certificate = params.signed_by(&key, &ca).expect("signed").pem();
+    std::fs::write(pki(cluster, "pki", "node-1.key"), key.serialize_pem()).expect("written");
+    std::fs::write(pki(cluster, "pki", "node-1.pem"), certificate).expect("written");
+}
+
+#[test]
+fn a_single_node_restarts_and_serves_with_an_expired_certificate() {
+    let mut cluster = Cluster::start(1, GATEWAY);
+    assert!(cluster.terminate(0).success());
+    install_certificate(&cluster, SystemTime::now() - DAY);
+
+    cluster.start_node(0);
+
+    ok(&cluster.cluster(0, &["join", "--strict"]));
+    wait_for_certificate(&cluster, 0, "degraded", "has expired");
+    assert_eq!(cluster.decided(0, "/many", &cluster.token("acme", &[])).status, 200);
+    ok(&cluster.run(&["key", "create", "later"]));
+}
+
 #[test]
 fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_request() {
     support::retry_on_stall(|| {
@@ -180,15 +207,7 @@ fn invalid_files_are_rejected_by_name_and_an_approaching_expiry_is_reported() {
     wait_for_certificate(&cluster, 0, "degraded", "not signed by any CA in the CA file");
 
     // when it is valid but expires in ten days, then it is activated with a warning
-    let read = |file: &str| std::fs::read_to_string(pki(&cluster, "pki", file)).expect("created");
-    let ca_key = KeyPair::from_pem(&read("ca.key")).expect("a key");
-    let ca = Issuer::from_ca_cert_pem(&read("ca.pem"), ca_key).expect("a CA");
-    let key = KeyPair::generate().expect("a key");
-    let mut params = CertificateParams::new(["node-1".to_owned()]).expect("a DNS name");
-    params.not_after = (SystemTime::now() + DAY * 10).into();
-    let short = params.signed_by(&key, &ca).expect("signed").pem();
-    std::fs::write(pki(&cluster, "pki", "node-1.key"), key.serialize_pem()).expect("written");
-    std::fs::write(&certificate, short).expect("written");
+    install_certificate(&cluster, SystemTime::now() + DAY * 10);
     wait_for_certificate(&cluster, 0, "degraded", "expires in 9 days 23 h");
     let left = expires_in(&cluster, 0);
     assert!(left > DAY * 9 && left <= DAY * 10, "{left:?}");
