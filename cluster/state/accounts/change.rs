@@ -82,13 +82,26 @@ impl AccountCommand {
         matches!(self, Self::Adjust(_) | Self::Void(..))
     }
 
+    /// The items of a report of any kind. Empty for other commands.
+    pub(super) fn report_items(&self) -> &[ReportItem] {
+        match self {
+            Self::Report(report) => &report.items,
+            Self::LocalReport(report) => &report.items,
+            Self::KeyedReport(report) => &report.items,
+            Self::Register(_)
+            | Self::Adjust(_)
+            | Self::MarkNotified(_)
+            | Self::MarkDelivered(_)
+            | Self::Void(..)
+            | Self::Recall(_) => &[],
+        }
+    }
+
     /// The number of accounts that it changes.
     pub fn items(&self) -> usize {
         match self {
             Self::Register(_) => 0,
-            Self::Report(report) => report.items.len(),
-            Self::LocalReport(report) => report.items.len(),
-            Self::KeyedReport(report) => report.items.len(),
+            Self::Report(_) | Self::LocalReport(_) | Self::KeyedReport(_) => self.report_items().len(),
             Self::Adjust(_) | Self::Void(..) | Self::Recall(_) => 1,
             Self::MarkDelivered(marks) => marks.len(),
             Self::MarkNotified(marks) => marks.len(),
@@ -97,20 +110,15 @@ impl AccountCommand {
 
     /// Whether all lists and strings are within their bounds.
     pub fn is_within_limits(&self) -> bool {
-        if self.items() > Self::ITEMS_MAX {
+        if self.items() > Self::ITEMS_MAX || !self.report_items().iter().all(ReportItem::is_within_limits) {
             return false;
         }
 
         match self {
             Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) | Self::Recall(_) => true,
             Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
-            Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
-                items.iter().all(ReportItem::is_within_limits)
-            }
-            Self::KeyedReport(report) => {
-                report.items.iter().all(ReportItem::is_within_limits)
-                    && report.response_bytes() <= KeyedReport::RESPONSE_BYTES_MAX
-            }
+            Self::Report(_) | Self::LocalReport(_) => true,
+            Self::KeyedReport(report) => report.response_bytes() <= KeyedReport::RESPONSE_BYTES_MAX,
             Self::Adjust(adjustment) => {
                 adjustment.id.len() <= Adjustment::ID_BYTES_MAX && adjustment.label.is_within_limits()
             }

@@ -44,11 +44,7 @@ impl Accounts {
 
     /// The quotas in which `commands` have reported the first usage under a soft limit.
     fn quotas_with_first_soft_limit(&self, commands: &[AccountCommand]) -> BTreeSet<LimitId> {
-        let items = commands.iter().flat_map(|command| match command {
-            AccountCommand::Report(report) => &report.items[..],
-            AccountCommand::LocalReport(report) => &report.items[..],
-            _ => &[],
-        });
+        let items = commands.iter().flat_map(AccountCommand::report_items);
         let is_first = |id: &AccountId| {
             self.quotas.get(id.key.limit).is_some_and(|quota| !quota.schedule.retention.has_soft_limits)
                 && self.store.get(*id).is_some_and(Account::has_soft_limit)

@@ -82,3 +82,14 @@ fn a_tenant_without_room_for_the_key_is_not_billed_and_leaves_room_for_others() 
     assert_eq!(ledger.commit_keyed(ledger.keyed_report("job-3", 3, "globex", 100)), Claimed);
     assert_eq!(["acme", "globex"].map(|tenant| ledger.row("q", tenant).used), [1, 100]);
 }
+
+#[test]
+fn a_keyed_report_under_a_tenants_own_soft_limit_extends_the_retention() {
+    let mut ledger = Ledger::new(1, MONTHLY);
+    ledger.set("limits: {q: {included: 1, up_to: 9}}");
+    assert_eq!(ledger.quota("q").kept_periods(), 1);
+
+    ledger.report_keyed("job-1", 1, 5);
+
+    assert_eq!(ledger.quota("q").kept_periods(), 13);
+}
