@@ -119,6 +119,7 @@ pub async fn create(
     let settings = update.applied_to(KeySettings::default()).map_err(AdminRejection::invalid)?;
     warnings.extend(settings::warnings(&view, key.tenant.as_ref(), &settings));
     warnings.extend(scopes::warnings(&view, &key.scopes));
+    warnings.extend(view.configuration.as_ref().and_then(|active| scopes::no_route(active, &key.scopes)));
     if stored.is_none() {
         warnings.extend(suspension_warning(&view, &key));
     }

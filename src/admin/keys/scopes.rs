@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use config::access::parse_scope;
+use config::access::{CredentialAccess, parse_scope};
+use config::gateway::GatewayConfiguration;
 use config::reader::nearest;
 use router::policy::expressions::Programs;
 use state::view::View;
@@ -67,4 +68,47 @@ pub(crate) fn warnings<'s>(view: &View, scopes: impl IntoIterator<Item = &'s Str
     let unused =
         scopes.into_iter().filter(|scope| !named.contains(scope) && !in_expressions.contains(*scope));
     unused.take(WARNINGS_MAX).map(warning).collect()
+}
+
+/// A warning if the routes that accept API keys all require a scope that a key with `scopes` lacks.
+pub(crate) fn no_route(active: &GatewayConfiguration, scopes: &[String]) -> Option<String> {
+    let routes = active.routes.iter().filter_map(|route| Some((route, route.access.credentials()?)));
+    let mut for_keys = routes.filter(|(_, access)| access.api_keys);
+
+    let (route, access) = for_keys.next()?;
+    let missing = missing_scope(access, scopes)?;
+    if for_keys.any(|(_, access)| missing_scope(access, scopes).is_none()) {
+        return None;
+    }
+    Some(format!(
+        "The key gets 403 on every route that accepts API keys. For example, route {} needs the scope \
+         {missing:?}. Add scopes with `quorumgate key set NAME --scope SCOPE`.",
+        route.name
+    ))
+}
+
+fn missing_scope<'a>(access: &'a CredentialAccess, scopes: &[String]) -> Option<&'a String> {
+    let lacks_alternatives = !access.any_scope.iter().any(|scope| scopes.contains(scope));
+    let alternative = access.any_scope.first().filter(|_| lacks_alternatives);
+    access.scopes.iter().find(|scope| !scopes.contains(scope)).or(alternative)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_gets_a_warning_only_if_its_scopes_open_no_route() {
+        let text = "routes:
+          - {name: a, match: {path: /a}, respond: {status: 204}, access: {api_keys: true, scopes: [x, y]}}
+          - {name: b, match: {path: /b}, respond: {status: 204}, access: {api_keys: true, any_scope: [p, q]}}
+          - {name: c, match: {path: /c}, respond: {status: 204}, access: public}";
+        let active = config::gateway::parse(text).expect("a valid configuration").value;
+        let warning =
+            |scopes: &str| no_route(&active, &Vec::from_iter(scopes.split_whitespace().map(String::from)));
+
+        assert!(warning("x").is_some_and(|text| text.contains(r#"route a needs the scope "y""#)));
+        assert_eq!(["", "x y", "q"].map(|scopes| warning(scopes).is_some()), [true, false, false]);
+        assert_eq!(no_route(&GatewayConfiguration::default(), &[]), None);
+    }
 }

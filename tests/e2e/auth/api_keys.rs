@@ -78,7 +78,9 @@ fn a_scope_with_a_comma_opens_the_route_that_names_it() {
 #[test]
 fn a_command_that_matches_or_changes_nothing_says_so() {
     let cluster = Cluster::start(1, GATEWAY);
-    for line in ["key create ci --tenant acme", "tenant set acme --plan gold", "tenant suspend acme"] {
+    for line in
+        ["key create ci --tenant acme --scope orders", "tenant set acme --plan gold", "tenant suspend acme"]
+    {
         assert_eq!(run(&cluster, line).1, "", "{line}");
     }
 
