@@ -21,6 +21,15 @@ fn configuration(quotas: &str, route: &str) -> String {
 }
 
 #[test]
+fn a_route_without_access_is_told_how_to_be_public() {
+    let diagnostics = errors(gateway::parse("routes: [{name: r, match: {path: /}, respond: {status: 204}}]"));
+
+    let [error] = &diagnostics[..] else { panic!("{diagnostics:?}") };
+    assert_eq!(error.path, "routes[0].access");
+    assert!(error.help.as_ref().is_some_and(|help| help.contains("`access: public`")), "{error}");
+}
+
+#[test]
 fn five_different_errors_are_all_reported_with_positions() {
     // given a configuration with a bad unit, a misspelled key, a missing key, a wrong type and a dangling
     // reference

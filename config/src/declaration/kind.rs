@@ -23,6 +23,11 @@ pub(crate) trait Kind: Sized {
 
     fn shape(&self) -> Shape;
 
+    /// What to write if a required key of this type is missing.
+    fn help_if_missing(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Validates the bounds of a value received from another node, whose own validation is not relied on.
     fn check(&self, _value: &Self::Value, _path: &ValuePath<'_>, _findings: &mut Findings<'_>) {}
 

@@ -101,7 +101,9 @@ impl<K: Kind> Source for Setting<K> {
         diagnostics: &mut Diagnostics,
     ) -> Option<K::Value> {
         let value = match self.presence {
-            Presence::Required => fields.get_required(diagnostics, name),
+            Presence::Required => {
+                fields.get_required_with_help(diagnostics, name, self.kind.help_if_missing())
+            }
             _ => fields.get(name),
         };
         self.kind.read(value?, diagnostics)

@@ -349,11 +349,22 @@ impl<'a> Fields<'a> {
 
     /// Like [`Fields::get`], but reports a missing value.
     pub(crate) fn get_required(&self, diagnostics: &mut Diagnostics, key: &str) -> Option<&ConfigValue<'a>> {
+        self.get_required_with_help(diagnostics, key, None)
+    }
+
+    pub(crate) fn get_required_with_help(
+        &self,
+        diagnostics: &mut Diagnostics,
+        key: &str,
+        help: Option<&str>,
+    ) -> Option<&ConfigValue<'a>> {
         let value = self.get(key);
         if value.is_none() && self.is_map {
             // Point at the key if it has no value, otherwise at the map that lacks it.
             let position = self.values.get(key).unwrap_or(&self.of).key_position();
-            diagnostics.error(position, &self.of.path_of(key), "nothing", format!("a value for `{key}`"));
+            let wanted = format!("a value for `{key}`");
+            diagnostics.error(position, &self.of.path_of(key), "nothing", wanted).help =
+                help.map(str::to_owned);
         }
         value
     }

@@ -287,6 +287,12 @@ impl Kind for AccessKind {
         Shape::Either(vec![Shape::Words(vec!["public"]), section::<CredentialAccess>().shape()])
     }
 
+    fn help_if_missing(&self) -> Option<&'static str> {
+        Some(
+            "write `access: {api_keys: true}` or `access: {issuers: [...]}`, or `access: public` to require no credential",
+        )
+    }
+
     fn check(&self, access: &Access, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         if let Access::Credential(access) = access {
             access.check(path, findings);
