@@ -70,6 +70,13 @@ pub enum RestoreError {
     )]
     NotLater { data: PathBuf },
     #[error(
+        "The most recent old data, in {}, was restored from an earlier backup and has changed since. With \
+         --compare, name the data of this backup's cluster, and repeat those changes. Or name that directory: \
+         its revocations then stay, and the API keys and operators that it lacks are deleted.",
+        .data.display()
+    )]
+    Diverged { data: PathBuf },
+    #[error(
         "Cannot read the old data in {}: {source}. Without it, the restore would undo the revocations after the \
          backup. Name the data directory of another old node with --compare, or pass --allow-data-loss.",
         .data.display()

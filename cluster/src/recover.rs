@@ -23,6 +23,7 @@ use std::path::Path;
 
 use config::columns;
 use config::node::NodeFile;
+use state::State;
 use state::audit::AuditEntry;
 use state::command::{Command, Member};
 use state::holder::SavedUsage;
@@ -44,6 +45,8 @@ use crate::record_file::RecordFile;
 /// The subdirectory in which the new cluster's files are staged. While it contains an identity file, the
 /// recovery must be completed before the node can start.
 pub const FOLDER: &str = "recovering";
+/// Begins the operator in the audit entry of a restore or a recovery. No operator's name has a space.
+pub(crate) const OFFLINE_OPERATOR: &str = "offline on ";
 
 /// A summary of a stopped node's data, for choosing the most recent disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,9 +124,9 @@ pub(crate) async fn write_cluster(
     action: &str,
 ) -> Result<Recovered, Fatal> {
     let index = held.last.map_or(0, |id| id.index);
-    let what = format!("{action}: cluster {old_cluster_id:032x} at log index {index}");
-    let entry =
-        AuditEntry { at: world.clock.wall(), by: format!("offline on {}", node.name), what, refused: None };
+    let what = format!("{action}: {}{index}", origin_prefix(old_cluster_id));
+    let by = format!("{OFFLINE_OPERATOR}{}", node.name);
+    let entry = AuditEntry { at: world.clock.wall(), by, what, refused: None };
     held.state.apply(index, 0, &Command::Audit(entry));
 
     let mut random = [0; 16];
@@ -148,6 +151,17 @@ pub(crate) async fn write_cluster(
         .map_err(|error| signal.storage("writing the identity file", &error))?;
 
     Ok(Recovered { old_cluster_id, cluster_id, raft_id, revision })
+}
+
+fn origin_prefix(cluster_id: u128) -> String {
+    format!("cluster {cluster_id:032x} at log index ")
+}
+
+/// The last log index of the cluster `cluster_id` that `state` has inherited through restores or recoveries.
+pub(crate) fn inherited_index(state: &State, cluster_id: u128) -> Option<u64> {
+    let prefix = origin_prefix(cluster_id);
+    let mut entries = state.audit_trail().iter().filter(|entry| entry.by.starts_with(OFFLINE_OPERATOR));
+    entries.find_map(|entry| entry.what.split_once(prefix.as_str())?.1.parse::<u64>().ok())
 }
 
 pub(crate) fn lock(world: &World, node: &NodeFile, dir: &Path) -> Result<Box<dyn Send + Sync>, Fatal> {

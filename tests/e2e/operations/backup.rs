@@ -183,6 +183,45 @@ fn a_restore_finds_the_old_data_and_keeps_its_revocations() {
 }
 
 #[test]
+fn a_restore_uses_only_old_data_that_continues_its_backup() {
+    // given a cluster with two backups, and a long log after them
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let folder = cluster.folder.path().to_owned();
+    let restore = |file: &str| quorumgate(&folder, &["cluster", "restore", file, "--config", "node-1.yaml"]);
+    ok(&cluster.cluster(0, &["backup", "monday.backup"]));
+    ok(&cluster.run(&["key", "create", "tuesday"]));
+    ok(&cluster.cluster(0, &["backup", "tuesday.backup"]));
+    for number in 0..10 {
+        ok(&cluster.run(&["key", "create", &format!("lost-{number}")]));
+    }
+    cluster.kill(0);
+    std::fs::rename(folder.join("data/node-1"), folder.join("data/first")).expect("moved");
+
+    // and a second cluster from the earlier backup, with a key and a backup of its own
+    ok(&restore("monday.backup"));
+    cluster.start_node(0);
+    cluster.wait_until_ready();
+    ok(&cluster.run(&["key", "create", "wednesday"]));
+    ok(&cluster.cluster(0, &["backup", "wednesday.backup"]));
+    cluster.kill(0);
+    std::fs::rename(folder.join("data/node-1"), folder.join("data/second")).expect("moved");
+
+    // when the first cluster's later backup is restored, then its key does not count as deleted
+    assert_fails(&restore("tuesday.backup"), "was restored from an earlier backup");
+
+    // when the second cluster's data is lost, then the first one's does not replace it
+    std::fs::remove_dir_all(folder.join("data/second")).expect("removed");
+    let output = ok(&restore("wednesday.backup"));
+    assert!(output.contains("No data of the old cluster was used"), "{output}");
+    assert!(output.contains("API keys: wednesday"), "{output}");
+
+    // and a restored cluster's data continues the backup that it came from
+    std::fs::rename(folder.join("data/node-1"), folder.join("data/third")).expect("moved");
+    let output = ok(&restore("wednesday.backup"));
+    assert!(output.contains("data/third"), "{output}");
+}
+
+#[test]
 fn a_restore_prints_the_commands_that_repeat_changes_to_tenants_and_grants() {
     // given changes before and after a backup
     let mut cluster = Cluster::start(1, &gateway());
