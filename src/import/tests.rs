@@ -250,6 +250,13 @@ fn placeholders_and_the_keys_of_restricted_consumers_are_left_out() {
 }
 
 #[test]
+fn a_termination_without_a_message_is_a_maintenance_page() {
+    let imported = with_plugins("{name: request-termination}", "");
+
+    assert_has(&imported, &["Service unavailable"]);
+}
+
+#[test]
 fn of_two_equal_routes_the_restricted_one_wins() {
     let twin = "routes: [{name: twin, service: s, paths: [/a], plugins: [{name: key-auth}]}]";
     assert_has(

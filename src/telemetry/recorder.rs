@@ -25,7 +25,7 @@ use super::tcp::TcpTally;
 use super::tenant_counts::TenantCounts;
 use super::worker_load::{LoadChange, LoadTracker, WorkerLoad};
 
-/// The reason in metrics for the 503 of a route with `respond`.
+/// The reason in metrics for a route's maintenance page.
 pub(crate) const MAINTENANCE: &str = "maintenance";
 
 /// The properties of a response that metrics record.
@@ -99,11 +99,13 @@ impl ExchangeObserver for Recorder {
     }
 }
 
-/// Whether the response is the 503 that its route specifies in `respond`.
+/// Whether the response is a 503 with a body that its route specifies in `respond`. An empty one is a failure,
+/// because the imports close the routes that they cannot convert that way.
 fn is_maintenance(exchange: &Exchange) -> bool {
+    let is_page = |action: &Action| matches!(action, Action::Respond(respond) if !respond.body.is_empty());
     exchange.status == 503
         && exchange.rejection.is_none()
-        && exchange.rule.as_ref().is_some_and(|rule| matches!(rule.route.action, Action::Respond(_)))
+        && exchange.rule.as_ref().is_some_and(|rule| is_page(&rule.route.action))
 }
 
 /// The counters of one data-plane thread. Only that thread writes them; any thread may read them.
@@ -534,7 +536,7 @@ impl Tally {
         all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum()
     }
 
-    /// The 5xx responses that the configuration specifies, in a rule of `require` or as a route's 503.
+    /// The 5xx responses that the configuration specifies, in a rule of `require` or as a maintenance page.
     pub(crate) fn planned_5xx(&self) -> u64 {
         let planned = [Some(ProblemType::RuleNotMet.slug()), Some(MAINTENANCE)];
         self.count(&|outcome| outcome.status / 100 == 5 && planned.contains(&outcome.rejection))

@@ -226,7 +226,7 @@ pub struct TrafficPoint {
     pub served: u64,
     /// 429 responses.
     pub refused: u64,
-    /// Other 4xx responses, the 5xx responses of rules in `require`, and the 503 of a route's `respond`.
+    /// Other 4xx responses, the 5xx responses of rules in `require`, and the maintenance pages of routes.
     pub rejected: u64,
     /// Other 5xx responses.
     pub failed: u64,

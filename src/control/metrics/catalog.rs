@@ -46,7 +46,7 @@ catalog! {
             "Time from the request headers to the response headers."
             "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why the \
              response was cut short (`upstream-cut`, `client-left`, `revoked`, `slot-expired`), `maintenance` \
-             for the 503 of a route's `respond`, or a 5xx status. Each worker thread tracks 1,000 label sets. \
+             for a route's own 503 with a body, or a 5xx status. Each worker thread tracks 1,000 label sets. \
              Further ones are counted with an empty route, the method `_OTHER` and the status rounded down to \
              a multiple of 100. Buckets: 1 ms to 10 s.";
         UPSTREAM_DURATION: Histogram "quorumgate_upstream_duration_seconds" []

@@ -233,7 +233,9 @@ fn add_size_limit(config: &Item<'_>, draft: &mut Draft) -> Result<()> {
 fn add_termination(config: &Item<'_>, draft: &mut Draft) -> Result<()> {
     draft.block_others(config, "status_code message body content_type")?;
     let status = config.get("status_code").count()?.unwrap_or(503);
-    let message = config.get("message").text()?.map(|message| json!({"message": message}).to_string());
+    // Kong's default, which also makes the 503 a maintenance page.
+    let message = config.get("message").text()?.or((status == 503).then_some("Service unavailable"));
+    let message = message.map(|message| json!({"message": message}).to_string());
     let body = config.get("body").text()?.or(message.as_deref());
     let body = if matches!(status, 204 | 205 | 304) { None } else { body };
     let content_type = config.get("content_type").text()?.unwrap_or("application/json; charset=utf-8");

@@ -150,19 +150,20 @@ fn quota_usage_alert_fires_before_the_tenant_is_rate_limited() {
 }
 
 #[test]
-fn the_503_of_a_closed_route_is_maintenance_and_misses_no_objective() {
-    // given a route that is closed, and one that responds with another error
+fn only_a_503_with_a_body_is_maintenance_and_misses_no_objective() {
+    // given a maintenance page, and a route that an import could not convert
     let gateway = "routes:
-  - {name: closed, match: {path: /closed}, access: public, respond: {status: 503}, slo: {availability: 99%}}
-  - {name: broken, match: {path: /broken}, access: public, respond: {status: 500}, slo: {availability: 99%}}
+  - {name: closed, match: {path: /closed}, access: public, respond: {status: 503, body: Later},
+     slo: {availability: 99%}}
+  - {name: broken, match: {path: /broken}, access: public, respond: {status: 503}, slo: {availability: 99%}}
 ";
     let cluster = Cluster::start(1, gateway);
 
     // when a client calls both
-    assert_eq!(["/closed", "/broken"].map(|path| cluster.get(0, path, None).status), [503, 500]);
+    assert_eq!(["/closed", "/broken"].map(|path| cluster.get(0, path, None).status), [503, 503]);
 
     // then only the second is a failure in the metrics
-    let labels = ["\"closed\",error_type=\"maintenance\"", "\"broken\",error_type=\"500\""];
+    let labels = ["\"closed\",error_type=\"maintenance\"", "\"broken\",error_type=\"503\""];
     let metrics =
         cluster.wait(0, "/metrics", "counting", |it| labels.iter().all(|label| it.body.contains(label)));
     let missed: Vec<&str> =
