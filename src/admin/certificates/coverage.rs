@@ -99,7 +99,7 @@ impl Replacement<'_> {
 }
 
 /// A wildcard stands for one label.
-fn covers(names: &[String], host: &str) -> bool {
+pub(super) fn covers(names: &[String], host: &str) -> bool {
     let parent = host.split_once('.').map(|(_, parent)| parent);
     names.iter().any(|name| name == host || (parent.is_some() && name.strip_prefix("*.") == parent))
 }

@@ -4,6 +4,7 @@ use auth::tls::chain::{self, ChainDefect};
 use state::certificates::{StoredCertificate, StoredCertificates};
 use world::UnixMs;
 
+use super::coverage::covers;
 use super::some_of;
 
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +55,7 @@ fn der(certificate: &StoredCertificate) -> impl Iterator<Item = &[u8]> {
 
 pub(super) fn host_warnings(stored: &StoredCertificates, new: &StoredCertificate) -> Vec<String> {
     let previous = stored.get(&new.name).into_iter().flat_map(|previous| &previous.hosts);
-    let dropped = some_of(previous.filter(|host| !new.hosts.contains(host)))
+    let dropped = some_of(previous.filter(|host| !covers(&new.hosts, host)))
         .map(|hosts| format!("The replaced certificate was also served for {hosts}. The new one is not."));
     let shared = new.hosts.iter().find_map(|host| {
         let other = stored.of_host(host).iter().find(|other| other.name != new.name)?;

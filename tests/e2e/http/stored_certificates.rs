@@ -149,7 +149,9 @@ fn a_renewal_leaves_the_host_of_a_route_without_a_certificate_only_by_force() {
 
     // but it may drop a host that no route names, or that a wildcard or another certificate has
     ok(&add("named --listeners-only", "c.test"));
-    ok(&add("site", "a.test *.a.test x.b.test"));
+    let widened = add("site", "a.test *.a.test x.b.test");
+    ok(&widened);
+    assert!(format!("{widened:?}").contains("was also served for unused.test. The new"), "{widened:?}");
     ok(&add("wide", "*.b.test"));
     ok(&add("site", "a.test *.a.test"));
 
