@@ -139,15 +139,32 @@ impl Restore {
     }
 }
 
-/// Where an operator moves the old data: beside the data directory, or into a subdirectory if it is a volume.
+/// Where an operator moves the old data: beside the data directory, into a subdirectory if it is a volume, or
+/// with its parent.
 fn directories_near(data: &Path) -> Vec<PathBuf> {
     let Ok(data) = std::path::absolute(data) else { return Vec::new() };
-    let listings = data.ancestors().take(2).filter_map(|directory| directory.read_dir().ok());
-    let paths = listings.flat_map(|entries| entries.flatten().take(SEARCHED_MAX)).map(|entry| entry.path());
+    let paths =
+        data.ancestors().take(2).flat_map(entries).chain(in_renamed_parents(&data).unwrap_or_default());
 
     let mut directories = Vec::from_iter(paths.filter(|path| *path != data && path.is_dir()));
     directories.sort();
     directories
+}
+
+/// For `data/node-1`, paths such as `data.old/node-1`. An unrelated name may belong to a rehearsal.
+fn in_renamed_parents(data: &Path) -> Option<Vec<PathBuf>> {
+    let name = data.file_name()?;
+    let parent = data.parent()?;
+    let parent_name = parent.file_name()?.to_str()?;
+
+    let mut renamed = entries(parent.parent()?);
+    renamed.retain(|path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(parent_name)));
+    Some(renamed.iter().map(|path| path.join(name)).collect())
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let Ok(listing) = directory.read_dir() else { return Vec::new() };
+    listing.flatten().take(SEARCHED_MAX).map(|entry| entry.path()).collect()
 }
 
 fn read(path: &Path) -> Result<DecodedBackup, CommandError> {

@@ -222,6 +222,31 @@ fn a_restore_uses_only_old_data_that_continues_its_backup() {
 }
 
 #[test]
+fn a_restore_finds_data_that_moved_with_its_parent_and_lists_the_limits_of_keys() {
+    // given a key that is deleted after the backup, and another that gets a limit
+    let per_key = "quotas:\n  per-key: {key: client, limit: 100, period: never}\n";
+    let mut cluster = Cluster::start(1, &GATEWAY.replace("quotas:\n", per_key));
+    let folder = cluster.folder.path().to_owned();
+    ok(&cluster.run(&["key", "create", "leaked"]));
+    ok(&cluster.run(&["key", "create", "capped"]));
+    ok(&cluster.cluster(0, &["backup", "a.backup"]));
+    ok(&cluster.run(&["key", "delete", "leaked"]));
+    ok(&cluster.run(&["key", "set", "capped", "--limit", "per-key=5"]));
+
+    // when the parent of the data directory is moved aside, and the backup is restored without a flag
+    cluster.kill(0);
+    std::fs::rename(folder.join("data"), folder.join("data.old")).expect("moved");
+    let output = ok(&quorumgate(&folder, &["cluster", "restore", "a.backup", "--config", "node-1.yaml"]));
+
+    // then the key stays deleted, and the operator is told to repeat the limit
+    assert!(output.contains("in effect:\n  API key leaked was deleted\n"), "{output}");
+    assert!(
+        output.ends_with("these changes:\n  API key capped was given other limits or models"),
+        "{output}"
+    );
+}
+
+#[test]
 fn a_restore_prints_the_commands_that_repeat_changes_to_tenants_and_grants() {
     // given changes before and after a backup
     let mut cluster = Cluster::start(1, &gateway());

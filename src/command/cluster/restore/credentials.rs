@@ -10,6 +10,10 @@ pub fn changes(before: &Keyring, after: &Keyring) -> Vec<String> {
     let mut lines = Vec::new();
 
     for key in before.keys() {
+        if after.key(&key.name).is_some() && before.settings(&key.name) != after.settings(&key.name) {
+            lines.push(format!("API key {} was given other limits or models", key.name));
+        }
+
         let change = match after.key(&key.name) {
             None => "deleted",
             Some(now) if now.is_revoked() && !key.is_revoked() && now.created == key.created => "revoked",
