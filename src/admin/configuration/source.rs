@@ -217,6 +217,9 @@ fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles
             quota.keep_periods.take_if(|periods| *periods == 1);
         }
     }
+    for (plan, stored) in parsed.plans.iter_mut().zip(&document.plans) {
+        plan.renamed_from.clone_from(&stored.renamed_from);
+    }
     compare(parsed, document)
 }
 
@@ -353,6 +356,16 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
         );
         assert!(verify(&shown, &stored).is_some());
         assert!(verify(&text, &stored).is_none());
+    }
+
+    #[test]
+    fn the_yaml_of_a_renamed_plan_is_kept_without_its_first_name() {
+        let with_plan = |keys: &str| format!("{TEXT}plans: {{business: {{{keys}}}}}\n");
+        let stored = config::gateway::parse(&with_plan("renamed_from: gold")).expect("valid").value;
+
+        for text in [with_plan(""), with_plan("renamed_from: pro")] {
+            assert!(verify_stored(&text, &stored).is_some(), "{text}");
+        }
     }
 
     #[test]
