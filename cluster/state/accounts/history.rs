@@ -209,7 +209,7 @@ impl Accounts {
             }
         }
 
-        let oldest_spared = kept.first().filter(|_| lacks_room);
+        let oldest_spared = if lacks_room { kept.first() } else { None };
         let spared_end =
             oldest_spared.and_then(|row| quota.bounds(AccountId { period: row.period, ..first }).end());
 

@@ -89,7 +89,7 @@ pub(crate) fn no_route(active: &GatewayConfiguration, scopes: &[String]) -> Opti
 
 fn missing_scope<'a>(access: &'a CredentialAccess, scopes: &[String]) -> Option<&'a String> {
     let lacks_alternatives = !access.any_scope.iter().any(|scope| scopes.contains(scope));
-    let alternative = access.any_scope.first().filter(|_| lacks_alternatives);
+    let alternative = if lacks_alternatives { access.any_scope.first() } else { None };
     access.scopes.iter().find(|scope| !scopes.contains(scope)).or(alternative)
 }
 

@@ -103,7 +103,8 @@ impl Restore {
         };
         let losses = comparison.describe(decoded.state());
 
-        let Some(node) = node.filter(|_| !self.inspect) else {
+        let node_to_restore = if self.inspect { None } else { node };
+        let Some(node) = node_to_restore else {
             let text = format!("The backup is intact.\n{}{losses}", backup.details());
             print::result(format, &InspectOutput { backup, comparison }, &text)?;
             return Ok(ExitCode::SUCCESS);

@@ -92,7 +92,11 @@ impl Quota {
     /// Days and weeks last until a monthly invoice is a month late, and months and years until a yearly one is.
     /// Hours outlast a weekend. A month of hours or minutes would take too much memory.
     fn invoiced_periods(&self) -> Option<u32> {
-        match self.period.filter(|_| self.records_usage())? {
+        if !self.records_usage() {
+            return None;
+        }
+
+        match self.period? {
             PeriodKind::Minute => Some(60),
             PeriodKind::Hour => Some(72),
             PeriodKind::Day => Some(62),

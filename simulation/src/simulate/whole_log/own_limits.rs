@@ -44,9 +44,11 @@ impl OwnLimits {
             let decision = admission.decide(&request, Baseline::Log);
 
             let Some(route) = first.route(&request.destinations[0].route) else { return };
-            let Some(key) = request.caller.client.as_ref().filter(|_| entry.format == Format::Json) else {
+            let Some(key) = request.caller.client.as_ref() else { return };
+            if entry.format != Format::Json {
                 return;
-            };
+            }
+
             let has_room = found.len() < KEYS_MAX || found.contains_key(key);
             if has_room
                 && Limited::counts(&request, &decision)
