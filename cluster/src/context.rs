@@ -268,6 +268,7 @@ impl Context {
             served: Mutex::default(),
             served_changed: tokio::sync::Notify::new(),
             progress: Mutex::default(),
+            abandoned_operation: Mutex::default(),
             silence: Mutex::default(),
             transfers,
             pauses,

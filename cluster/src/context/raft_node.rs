@@ -62,6 +62,9 @@ pub(crate) struct RaftNode {
     pub served_changed: Notify,
     /// Progress of the current membership operation. Only set on the leader.
     pub progress: Mutex<Option<Progress>>,
+    /// The ID of an operation whose learner is gone, and has a successor of the same name. Only set on the
+    /// leader.
+    pub abandoned_operation: Mutex<Option<u64>>,
     /// Only filled on the leader.
     pub silence: Mutex<Silence>,
     pub transfers: Transfers,

@@ -330,7 +330,9 @@ fn catch_up(raft_node: &RaftNode, id: u64, state: &mut OperationState) {
         progress.entries = Some((matched.unwrap_or(0), last));
     }
 
-    if state.pace.is_caught_up() {
+    if *raft_node.abandoned_operation.lock() == Some(state.id) {
+        state.failed = Some("the learner is down, and a new node of the same name is joining".to_owned());
+    } else if state.pace.is_caught_up() {
         state.caught_up = true;
     } else if state.pace.is_stalled(now) {
         let has = matched.map_or("no entry".to_owned(), |index| format!("entry {index}"));

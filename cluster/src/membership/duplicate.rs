@@ -105,7 +105,7 @@ pub(super) async fn check_join(
 }
 
 /// Whether `member` is running, and is not the process that sent `join`.
-async fn runs_as_another_process(
+pub(super) async fn runs_as_another_process(
     context: &Context,
     raft_node: &RaftNode,
     member: &Target,

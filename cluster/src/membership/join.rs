@@ -373,6 +373,7 @@ async fn serve_on_leader(context: &Context, raft_node: &RaftNode, kind: u16, joi
         };
     }
 
+    abandon_lost_learner(context, raft_node, &join).await;
     match join.admitted {
         None => assign_raft_id(raft_node, name, join).await,
         Some((cluster_id, _)) if cluster_id != raft_node.cluster_id => JoinResponseV1::Refused(format!(
@@ -380,6 +381,27 @@ async fn serve_on_leader(context: &Context, raft_node: &RaftNode, kind: u16, joi
             raft_node.cluster_id
         )),
         Some((_, id)) => join_admitted_node(context, raft_node, id, name, join).await,
+    }
+}
+
+/// Abandons the current operation if it waits for an earlier Raft ID of the node that sent `join`. A learner
+/// that lost its disk never catches up, and would block the new join until its catch-up times out.
+async fn abandon_lost_learner(context: &Context, raft_node: &RaftNode, join: &JoinV1) {
+    let operation = raft_node.shared.replicated.lock().state.members().operation().cloned();
+    let Some(operation) = operation else { return };
+    let (MemberChange::Join { id, .. } | MemberChange::Replace { new: id, .. }) = operation.change else {
+        return;
+    };
+    let Some(learner) = raft_node.member(id.0) else { return };
+
+    let is_sender = join.admitted.is_some_and(|(_, sender)| sender == id.0);
+    if learner.name.as_str() != join.name || is_sender {
+        return;
+    }
+
+    // The request may be a late duplicate of the learner's own, or come from a second machine.
+    if !duplicate::runs_as_another_process(context, raft_node, &learner, join).await {
+        *raft_node.abandoned_operation.lock() = Some(operation.id);
     }
 }
 
