@@ -83,10 +83,8 @@ impl Node {
             let _ = timeout(STEP_TIMEOUT, traces.flush(1)).await;
         }
 
-        // A replica failure takes precedence: the services that depend on the replica may have failed just
-        // before it reported.
-        let failed = self.fatal.borrow().clone().map_or(Ok(()), Err);
-        failed.and(served).and(removed)
+        let replica_error = self.fatal.borrow().clone();
+        exit_result(served, replica_error).and(removed)
     }
 
     /// Keeps accepting connections for `drain_delay`, so that load balancers can notice that the node
@@ -176,6 +174,25 @@ impl Node {
     }
 }
 
+/// Combines the reason for the shutdown with the replica's failure, which may have come later.
+///
+/// The replica's failure decides the exit code, because the services that depend on the replica may have failed
+/// just before it reported. The two may also be unrelated, so the message has both.
+fn exit_result(served: Result<(), Fatal>, replica_error: Option<Fatal>) -> Result<(), Fatal> {
+    let Some(mut error) = replica_error else { return served };
+
+    if let Err(first) = served
+        && first != error
+    {
+        let (Fatal::Setup(message)
+        | Fatal::Storage(message)
+        | Fatal::Restart(message)
+        | Fatal::Internal(message)) = &mut error;
+        *message = format!("{first}; then, during the shutdown: {message}");
+    }
+    Err(error)
+}
+
 /// Returns once the requests that are in flight now have finished. Later requests do not extend the wait, or
 /// overlapping streams would keep the ports open until the drain timeout cuts the last of them.
 ///
@@ -205,6 +222,18 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
+
+    #[test]
+    fn a_later_replica_failure_does_not_hide_the_first_error() {
+        let actor = Fatal::Internal("an actor failed".to_owned());
+        let disk = Fatal::Storage("the disk is full".to_owned());
+        let both = Fatal::Storage("an actor failed; then, during the shutdown: the disk is full".to_owned());
+
+        assert_eq!(exit_result(Err(actor.clone()), Some(disk.clone())), Err(both));
+        assert_eq!(exit_result(Err(actor.clone()), None), Err(actor));
+        assert_eq!(exit_result(Err(disk.clone()), Some(disk.clone())), Err(disk.clone()));
+        assert_eq!(exit_result(Ok(()), Some(disk.clone())), Err(disk));
+    }
 
     /// How long the ports stay open while one client is idle, a request of `first_ms` is in flight, and a
     /// request of `later_ms` begins every second.
