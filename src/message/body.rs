@@ -48,6 +48,10 @@ pub enum BodyError {
     LateOverride,
     #[error("the connection failed before the end of the body")]
     Broken,
+    /// An upstream has reset the response's HTTP/2 stream, or closed its HTTP/1.1 connection. Unlike a lost
+    /// HTTP/2 connection, that can be its reaction to this one request.
+    #[error("the upstream aborted the response")]
+    Aborted,
 }
 
 /// For a request body.
@@ -61,7 +65,7 @@ impl From<BodyError> for Rejection {
             BodyError::LateOverride => Self::Malformed {
                 why: "`_method` must be in the query, or at the beginning of a form that has a Content-Type",
             },
-            BodyError::Broken => Self::ClientGone,
+            BodyError::Broken | BodyError::Aborted => Self::ClientGone,
         }
     }
 }

@@ -74,6 +74,30 @@ impl ClientConduct<'_> {
     }
 }
 
+/// How an upstream has ended a response body early.
+#[derive(Clone, Copy, Debug)]
+pub enum BodyFailure {
+    /// The HTTP equivalent of the gRPC error in its trailers.
+    Status(StatusCode),
+    /// See [`BodyError::Aborted`](super::body::BodyError::Aborted).
+    Aborted,
+}
+
+impl BodyFailure {
+    /// Whether the client is responsible. A client that streams its request can make any service fail once it
+    /// has read enough, for example with a malformed message. Each library reports that differently.
+    pub fn is_caused_by_client(self, is_request_streamed: bool) -> bool {
+        match self {
+            Self::Status(status) => match status.as_u16() {
+                400..499 => true,
+                503 => false,
+                _ => is_request_streamed,
+            },
+            Self::Aborted => is_request_streamed,
+        }
+    }
+}
+
 /// Whether a service may send this response because its client has run out of time or has stopped sending:
 /// 408, 499, a 5xx, or a gRPC status that corresponds to one of them.
 pub fn is_error(status: StatusCode, headers: &HeaderMap) -> bool {
@@ -119,6 +143,26 @@ mod tests {
         };
         assert_eq!([cause(2, "13"), cause(2, "8")], [Cause::Client; 2]);
         assert_eq!([cause(1, "13"), cause(2, "2"), cause(2, "14")], [Cause::Upstream; 3]);
+    }
+
+    #[test]
+    fn a_client_that_streams_its_request_can_cause_any_failure_but_unavailable() {
+        let status = |code: u16| {
+            let trailers = HeaderMap::from_iter([(grpc::GRPC_STATUS, HeaderValue::from(code))]);
+            BodyFailure::Status(grpc::equivalent_status(&trailers).expect("an error"))
+        };
+        for (failure, expected) in [
+            (status(3), [true, true]),
+            (status(8), [true, true]),
+            (status(1), [false, true]),
+            (status(2), [false, true]),
+            (status(13), [false, true]),
+            (BodyFailure::Aborted, [false, true]),
+            (status(14), [false, false]),
+        ] {
+            let is_clients = [false, true].map(|is_streamed| failure.is_caused_by_client(is_streamed));
+            assert_eq!(is_clients, expected, "{failure:?}");
+        }
     }
 
     #[test]

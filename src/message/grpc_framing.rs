@@ -32,7 +32,7 @@ pub(crate) struct MessageScanner {
     prefix_len: usize,
     /// The rest of the current message.
     left_bytes: usize,
-    /// How many messages have begun.
+    /// How many messages have begun, even with an incomplete or invalid prefix.
     pub(crate) count: u64,
 }
 
@@ -51,11 +51,13 @@ impl MessageScanner {
             let Some((byte, rest)) = data[skipped..].split_first() else { return Some(largest) };
             data = rest;
 
+            if self.prefix_len == 0 {
+                self.count += 1;
+            }
             self.prefix[self.prefix_len] = *byte;
             self.prefix_len = (self.prefix_len + 1) % PREFIX_BYTES;
             if self.prefix_len == 0 {
                 let [0 | 1, length @ ..] = self.prefix else { return None };
-                self.count += 1;
                 let length = u32::from_be_bytes(length);
                 self.left_bytes = length as usize;
                 largest = largest.max(length);
@@ -75,6 +77,15 @@ mod tests {
             let mut scanner = MessageScanner::default();
             let largest = stream.chunks(size).map(|piece| scanner.scan(piece).expect("gRPC")).max();
             assert_eq!(largest, Some(7), "pieces of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn a_malformed_message_is_counted() {
+        for stream in [&b"\0\0\0\0\0\0"[..], b"\0\0\0\0\0\x07\0\0\0\0"] {
+            let mut scanner = MessageScanner::default();
+            scanner.scan(stream);
+            assert_eq!(scanner.count, 2);
         }
     }
 

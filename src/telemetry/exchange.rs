@@ -113,6 +113,8 @@ pub struct Exchange {
     pub accepted_coding: Option<Box<AcceptedCoding>>,
     /// How much of the request body has arrived, and how it ended.
     pub request_end: RequestEnd,
+    /// How much of the request body had arrived when the response began.
+    pub request_bytes_at_head: u64,
     /// The client's own deadline, if an upstream has received it.
     pub client_deadline: Option<Deadline>,
     /// Details that only the access log needs. `None`: the access log is off.
@@ -292,6 +294,7 @@ impl Exchange {
             cors_target: None,
             accepted_coding: None,
             request_end,
+            request_bytes_at_head: 0,
             client_deadline: None,
             target: None,
             cohort: None,
@@ -479,7 +482,7 @@ impl Exchange {
             Some(Err(BodyError::Malformed | BodyError::InvalidBase64 | BodyError::LateOverride)) => {
                 "malformed"
             }
-            Some(Err(BodyError::Broken)) => "client-left",
+            Some(Err(BodyError::Broken | BodyError::Aborted)) => "client-left",
             None => "not-read",
         }
     }

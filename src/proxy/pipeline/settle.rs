@@ -20,6 +20,8 @@ pub(super) fn settle(
     response: &mut Response<ResponseBody>,
     rejection: Option<&Rejection>,
 ) {
+    exchange.request_bytes_at_head = exchange.request_end.bytes();
+
     // A retry may have succeeded after an attempt that has a recorded cause.
     let is_upstream_error = match rejection {
         Some(rejection) => rejection.fault() == Fault::Upstream,

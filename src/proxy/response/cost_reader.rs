@@ -9,6 +9,8 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use message::body::BodyError;
 use message::body_buffer::BodyBuffer;
+use message::failure_cause::BodyFailure;
+use message::grpc;
 use message::stopwatch::Stopwatch;
 use quota::cost::{Measurement, ResponseMeter};
 use router::charging::settlement::Transfer;
@@ -28,6 +30,7 @@ pub(super) struct CostReader<B> {
     /// What was read ahead, in reverse order. It has passed the meter.
     held: Vec<Held>,
     transfer: Transfer,
+    failure: Option<BodyFailure>,
     /// Runs from the return of data until the source is polled again.
     stalls: Stopwatch,
 }
@@ -58,6 +61,7 @@ impl<B: Body> CostReader<B> {
             are_trailers_sent: false,
             held: Vec::new(),
             transfer: Transfer::default(),
+            failure: None,
             stalls: Stopwatch::default(),
         };
         if reader.source.is_end_stream() {
@@ -72,11 +76,12 @@ impl<B: Body> CostReader<B> {
     pub(super) fn report(&self, exchange: &mut Exchange, end: ResponseEnd, sent_bytes: u64) {
         let cause = exchange.cause_of_broken_body(self.stalls);
         let stalls = if self.is_source_complete { None } else { Some(self.stalls) };
-        let is_cancelled_after_data = sent_bytes > 0 && exchange.is_cancelled_by_client(end, stalls);
+        let is_interrupted_after_data =
+            sent_bytes > 0 && exchange.is_interrupted_by_client(end, stalls, self.failure);
         let Some(settlement) = &mut exchange.settlement else { return };
 
         let measurement = self.meter.as_ref().map(|meter| meter.measurement());
-        let transfer = Transfer { cause, is_cancelled_after_data, ..self.transfer };
+        let transfer = Transfer { cause, is_interrupted_after_data, ..self.transfer };
         settlement.on_body(self.trailers.as_ref(), measurement, transfer);
     }
 
@@ -145,6 +150,8 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> CostReader<B> {
             Ok(data) => data,
             Err(frame) => {
                 self.trailers = frame.into_trailers().ok();
+                self.failure =
+                    self.trailers.as_ref().and_then(grpc::equivalent_status).map(BodyFailure::Status);
                 self.complete();
                 return Bytes::new();
             }
@@ -195,6 +202,9 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CostReader<B> {
                 }
                 Some(Err(error)) => {
                     this.transfer.is_broken = true;
+                    if error == BodyError::Aborted {
+                        this.failure = Some(BodyFailure::Aborted);
+                    }
                     if let Some(meter) = &mut this.meter {
                         meter.on_break();
                     }

@@ -235,7 +235,7 @@ impl Body for UpstreamBody {
                 Poll::Ready(Some(Ok(cleaned(frame, head::clean_trailers))))
             }
             Some(Err(error)) => self.fail(error, cx),
-            None if self.is_reset() => self.fail(BodyError::Broken, cx),
+            None if self.is_reset() => self.fail(BodyError::Aborted, cx),
             None => {
                 self.release();
                 Poll::Ready(None)

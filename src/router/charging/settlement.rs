@@ -263,17 +263,20 @@ impl Settlement {
             metered.measurement = measurement.clone();
         }
 
-        // A gRPC call can report its status as late as the trailers.
-        let status = trailers.and_then(grpc::equivalent_status);
-        if status.is_some_and(|status| is_cost_optional(status, self.metered.is_some())) {
+        // A gRPC call can report its status as late as the trailers. That does not make the messages before
+        // them free.
+        if let Some(status) = trailers.and_then(grpc::equivalent_status)
+            && is_cost_optional(status, self.metered.is_some())
+            && !transfer.is_interrupted_after_data
+        {
             self.expect_no_cost();
         }
 
         let is_cost_optional = self.is_cost_optional;
         let measurement = measurement.as_ref();
         let failure = self.delivered_before_failure(measurement, transfer);
-        let is_cancelled_after_data = transfer.is_cancelled_after_data;
-        let evidence = Evidence { trailers, measurement, is_cost_optional, is_cancelled_after_data };
+        let is_interrupted_after_data = transfer.is_interrupted_after_data;
+        let evidence = Evidence { trailers, measurement, is_cost_optional, is_interrupted_after_data };
         self.settle(Stage::End(evidence), failure);
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use config::cost::StatusPattern;
 use http::{HeaderMap, StatusCode};
-use message::failure_cause::{Cause, ClientConduct};
+use message::failure_cause::{BodyFailure, Cause, ClientConduct};
 use message::stopwatch::Stopwatch;
 use router::charging::settlement::Delivery;
 use tokio::time::Instant;
@@ -77,9 +77,18 @@ impl Exchange {
     ///
     /// - `stalls`: the waits for the client to read the body. `None` if the upstream has sent all of it, which
     ///   it may have done early because the client gave up.
-    pub fn is_cancelled_by_client(&self, end: ResponseEnd, stalls: Option<Stopwatch>) -> bool {
+    /// - `failure`: `None` unless the upstream has ended the body early.
+    pub fn is_interrupted_by_client(
+        &self,
+        end: ResponseEnd,
+        stalls: Option<Stopwatch>,
+        failure: Option<BodyFailure>,
+    ) -> bool {
         if end == ResponseEnd::SlotExpired || self.is_past_drain_timeout() {
             return false;
+        }
+        if failure.is_some_and(|failure| failure.is_caused_by_client(self.is_request_streamed())) {
+            return true;
         }
 
         let client = ClientConduct {
@@ -93,6 +102,17 @@ impl Exchange {
             (_, Some(Stall::ResponseBody)) => self.cause_of_broken_body(client.stalls) == Cause::Client,
             _ => client.has_given_up(Instant::now()),
         }
+    }
+
+    /// Whether the client could send something that fails the request after a part of it was served, or has
+    /// left the upstream waiting for the rest.
+    fn is_request_streamed(&self) -> bool {
+        let upload = &self.request_end;
+        let has_sent_more = match upload.grpc_messages() {
+            0 => upload.bytes() > self.request_bytes_at_head,
+            messages => messages > 1,
+        };
+        has_sent_more || upload.result().is_none()
     }
 
     /// Settles what the end of the exchange decides, or hands the exchange over. `self` is then an unrecorded

@@ -116,7 +116,7 @@ impl Body for Transport {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
             Self::Http1(connection) => {
-                connection.client.poll_frame(cx).map_err(|_| BodyError::Broken).map(Result::transpose)
+                connection.client.poll_frame(cx).map_err(|_| BodyError::Aborted).map(Result::transpose)
             }
             Self::Http2(stream) => match &mut stream.body {
                 Some(body) => body.poll_frame(cx),

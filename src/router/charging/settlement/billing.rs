@@ -4,8 +4,8 @@
 //! upstream may have incurred without reporting it is lost, so neither the budget nor the bill is ever too
 //! high. A loss that the client has not caused is then waived: see [`super::waiver`].
 //!
-//! The exception is a stream that its client cancels after it has received data. The cost trailer then never
-//! arrives, so the reservation is billed. Otherwise every stream could be had for free.
+//! The exception is a stream that its client cancels, or causes to fail, after it has received data. The cost
+//! trailer then never arrives, so the reservation is billed. Otherwise every stream could be had for free.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -47,8 +47,8 @@ pub(super) struct Evidence<'e> {
     pub(super) measurement: Option<&'e Measurement>,
     /// Whether a cost that is not reported is 0; see [`is_cost_optional`].
     pub(super) is_cost_optional: bool,
-    /// See [`Transfer::is_cancelled_after_data`](super::Transfer::is_cancelled_after_data).
-    pub(super) is_cancelled_after_data: bool,
+    /// See [`Transfer::is_interrupted_after_data`](super::Transfer::is_interrupted_after_data).
+    pub(super) is_interrupted_after_data: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -155,7 +155,7 @@ impl Bill {
 
         // A meter has seen what was delivered, and its reservation is a model's worst case.
         let awaits_trailer = bill == missing && matches!(cost.source, CostSource::Header { .. });
-        if awaits_trailer && evidence.is_cancelled_after_data {
+        if awaits_trailer && evidence.is_interrupted_after_data {
             return Ok(Some(Self::charged(reserved)));
         }
         Ok(Some(bill))
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_stream_is_billed_its_reservation_unless_more_is_known() {
-        let cancelled = Evidence { is_cancelled_after_data: true, ..Evidence::default() };
+        let cancelled = Evidence { is_interrupted_after_data: true, ..Evidence::default() };
         let seven = fields("x-cost", &["7"]);
         let deadline_exceeded = fields("grpc-status", &["4"]);
 

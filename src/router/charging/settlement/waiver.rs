@@ -19,7 +19,7 @@ pub struct Transfer {
     /// Who is responsible if it has failed.
     pub cause: Cause,
     /// The client has received data, and has then kept the upstream from finishing.
-    pub is_cancelled_after_data: bool,
+    pub is_interrupted_after_data: bool,
 }
 
 impl Settlement {

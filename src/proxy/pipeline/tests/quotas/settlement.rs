@@ -138,6 +138,38 @@ async fn a_stream_that_its_client_ends_after_data_is_billed_its_reservation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_that_its_client_makes_fail_after_data_is_billed_its_reservation() {
+    const START: &str = STREAM_COSTS_3[0];
+    const INVALID: Script = |_, _| UpstreamAction::Pieces(&[START, "0\r\ngrpc-status: 3\r\n\r\n"]);
+    const INTERNAL: Script = |_, _| UpstreamAction::Pieces(&[START, "0\r\ngrpc-status: 13\r\n\r\n"]);
+    const UNAVAILABLE: Script = |_, _| UpstreamAction::Pieces(&[START, "0\r\ngrpc-status: 14\r\n\r\n"]);
+    const WITH_COST: Script =
+        |_, _| UpstreamAction::Pieces(&[START, "0\r\ngrpc-status: 3\r\nx-cost: 3\r\n\r\n"]);
+    const BROKEN: Script = |_, _| UpstreamAction::Pieces(&[START, "no chunk\r\n"]);
+    const SUCCESS: Script = |_, _| UpstreamAction::Pieces(&[START, "0\r\ngrpc-status: 0\r\n\r\n"]);
+    let billed = [8, 0, 0];
+    let lost = [0, 8, 0];
+
+    for (case, script, if_complete, if_streamed) in [
+        ("INVALID_ARGUMENT", INVALID, billed, billed),
+        ("INTERNAL", INTERNAL, lost, billed),
+        ("a broken body", BROKEN, lost, billed),
+        ("UNAVAILABLE", UNAVAILABLE, lost, lost),
+        ("OK", SUCCESS, lost, lost),
+        ("a reported cost", WITH_COST, [3, 0, 0], [3, 0, 0]),
+    ] {
+        // A streaming client sends its last byte after the response has begun.
+        for (late_bytes, expected) in [(0, if_complete), (1, if_streamed)] {
+            let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}"), script).await;
+            let (early, late) = POST.split_at(POST.len() - late_bytes);
+            let mut client = fixture.begin(early).await;
+            client.send(late).await;
+            assert_eq!(fixture.booked().await, expected, "{case}, {late_bytes} late bytes");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn requests_beyond_the_share_of_detached_ones_are_cancelled() {
     let script: Script = |_, _| UpstreamAction::RespondAfter(SECOND, COSTS_3);
     let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}"), script).await;

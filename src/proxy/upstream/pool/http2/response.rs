@@ -47,6 +47,7 @@ impl Http2Response {
         Poll::Ready(match next {
             Ok(frame) => frame.map(Ok),
             Err(error) if error.reason() == Some(Reason::NO_ERROR) => None,
+            Err(error) if error.is_reset() && error.is_remote() => Some(Err(BodyError::Aborted)),
             Err(_) => Some(Err(BodyError::Broken)),
         })
     }
