@@ -197,7 +197,6 @@ fn settings_without_effect_and_reservations_that_never_fit_are_warnings() {
         ("name: late", "name: late, hedge_after: 1s", "`hedge_after` has no effect"),
         ("limit: 10000", "limit: 99", "reserves 100 requests, but the highest limit of `monthly` is 99"),
         ("cache_read: 0.075, ", "", "Without `cache_read`"),
-        ("api: openai-chat", "api: anthropic", "Without `cache_write`"),
         (
             "openai-chat}, quotas: [spend,",
             "openai-chat, estimate: tight}, on_disconnect: cancel, quotas: [",

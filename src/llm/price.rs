@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Add;
 
 use config::amount::Decimal;
-use config::meter::Model;
+use config::meter::{Api, Model};
 use config::prices::{PriceOverride, Prices, ToolPrices};
 use quota::cost::Cost;
 
@@ -153,9 +153,9 @@ pub struct PriceList {
 }
 
 impl PriceList {
-    pub fn of(model: &Model) -> Self {
+    pub fn of(model: &Model, api: Api) -> Self {
         Self {
-            standard: model.per_million.clone(),
+            standard: model.per_million.as_ref().map(|prices| prices.for_api(api)),
             overrides: model.price_overrides.clone(),
             regions: model.region_factors.clone(),
             tools: model.per_tool_call.clone(),
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn tier_length_and_region_combine_and_omitted_prices_scale_along() {
-        let prices = PriceList::of(&priced_model());
+        let prices = PriceList::of(&priced_model(), Api::OpenaiChat);
         for (tier, region, prompt_tokens, cents) in [
             (None, None, 200_000, [100, 10, 200, 500]),
             (None, None, 200_001, [200, 20, 400, 750]),
@@ -279,7 +279,9 @@ mod tests {
 
     #[test]
     fn money_is_rounded_up_and_saturates() {
-        let money = |tokens, rate| PriceList::of(&priced_model()).cost(Subtotal::of(tokens, rate)).money;
+        let money = |tokens, rate| {
+            PriceList::of(&priced_model(), Api::OpenaiChat).cost(Subtotal::of(tokens, rate)).money
+        };
         assert_eq!([money(1, 1), money(0, 1), money(1 << 40, u128::MAX)], [Some(1), Some(0), Some(u64::MAX)]);
         assert_eq!(PriceList::default().cost(Subtotal::of(1, 1)).money, None);
     }

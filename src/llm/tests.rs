@@ -79,6 +79,18 @@ fn each_kind_of_token_is_billed_at_its_price() {
 }
 
 #[test]
+fn a_cache_write_without_a_price_costs_a_quarter_more_only_in_anthropics_api() {
+    let anthropic = json!({"cache_creation_input_tokens": 100});
+    let openai = json!({"input_tokens": 100, "input_tokens_details": {"cache_write_tokens": 100}});
+
+    for (api, usage, expected) in [(Api::Anthropic, anthropic, 1_250), (Api::OpenaiResponses, openai, 1_000)]
+    {
+        let quote = quote(api, b"{}", &basic_model(), &settings("worst-case")).expect("a valid request");
+        assert_eq!(millionths(measure(quote, &[&json!({"usage": usage})]).cost), expected, "{api:?}");
+    }
+}
+
+#[test]
 fn the_tier_that_served_is_billed_or_else_the_requested_one() {
     for (requested, served, expected) in
         [("priority", None, 3), ("priority", Some("default"), 1), ("auto", Some("priority"), 3)]

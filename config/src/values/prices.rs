@@ -4,7 +4,7 @@ use crate::amount::{Decimal, DecimalNumber};
 use crate::declare::section;
 use crate::diagnostic::Expected;
 use crate::kind::{Kind, Number, text};
-use crate::meter::Model;
+use crate::meter::{Api, Model};
 use crate::section::section;
 
 /// The providers' names for the service tier and the region to which a model's own `per_million` applies.
@@ -19,7 +19,7 @@ section! {
         /// The price of input tokens that are read from the provider's prompt cache.
         cache_read: Option<Decimal> = DecimalNumber.optional("`input`"),
         /// The price of input tokens that are written to the provider's prompt cache.
-        cache_write: Option<Decimal> = DecimalNumber.optional("`input`"),
+        cache_write: Option<Decimal> = DecimalNumber.optional("`input`; 1.25 times `input` in the `anthropic` API"),
         /// The price of output tokens, reasoning included. Required unless `max_output_tokens` is 0.
         output: Option<Decimal> = DecimalNumber.optional("none"),
         /// The price of writes to Anthropic's one-hour cache.
@@ -41,6 +41,17 @@ impl Prices {
     /// The highest price. At this price, [`Model::TOKENS_MAX`] tokens cost
     /// [`crate::amount::Unit::SCALED_MAX`].
     pub const MAX: Decimal = Decimal::whole(10_000_000);
+
+    /// The prices for a request to `api`. Anthropic charges a quarter more for cache writes than for input.
+    pub fn for_api(&self, api: Api) -> Self {
+        let mut prices = self.clone();
+        if api == Api::Anthropic && prices.cache_write.is_none() {
+            let billionths = (self.input.to_billionths() * 5).div_ceil(4);
+            prices.cache_write =
+                Some(Decimal::from_billionths(u64::try_from(billionths).unwrap_or(u64::MAX)));
+        }
+        prices
+    }
 
     /// The highest price of text input, with the default cache lifetime.
     pub fn input_max(&self) -> Decimal {

@@ -285,7 +285,7 @@ impl Revision {
         let model = ModelMatch::find(&self.document.models, model)?.model;
         // In millionths of the integer unit, for each token.
         let [input, input_max, output] = if unit.is_money() {
-            let prices = model.per_million.as_ref()?;
+            let prices = model.per_million.as_ref()?.for_api(call.api);
             [prices.input, prices.input_max(), prices.output.unwrap_or_default()].map(Decimal::to_billionths)
         } else {
             [1_000_000; 3]
@@ -335,8 +335,8 @@ routes:
             failures: vec![Failure::Overrun, Failure::NoUsage],
         };
 
-        // (400 + 256) tokens at 150 billionths and 100 at 600; and 0.05.
-        for (route, reserved) in document.routes.iter().zip([158_400, 50_000_000]) {
+        // (400 + 256) tokens at 187.5 billionths, the price of cache writes, and 100 at 600; and 0.05.
+        for (route, reserved) in document.routes.iter().zip([183_000, 50_000_000]) {
             let sources = CostSources::of(&revisions, route.name.as_str(), None);
             let mut random = Random::new(1, "test");
             for script in (0..100).map(|_| sources.script(&plan, &mut random)) {

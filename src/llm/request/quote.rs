@@ -48,7 +48,7 @@ impl Request {
     pub fn quote(&self, target: Target<'_>, advisor: Option<Target<'_>>) -> Result<Quote, MeterError> {
         let Self { features, estimate, .. } = self;
         let model = target.model;
-        let prices = PriceList::of(model);
+        let prices = PriceList::of(model, self.api);
         let prompt_tokens = self.input_max(model)?;
         let conditions =
             Conditions { tier: self.tier(&prices), region: self.region.as_deref(), prompt_tokens };
@@ -83,7 +83,7 @@ impl Request {
             model: model.name.clone(),
             estimate: *estimate,
             prices,
-            advisor_prices: advisor.map(|advisor| Box::new(PriceList::of(advisor.model))),
+            advisor_prices: advisor.map(|advisor| Box::new(PriceList::of(advisor.model, self.api))),
             tier: conditions.tier.map(str::to_owned),
             region: self.region.clone(),
             tools_billed_once: tools_billed_once.collect(),
@@ -228,7 +228,7 @@ impl Request {
         let unknown = || MeterError::UnknownModel { model: excerpt(self.advisor().unwrap_or_default()) };
         let Target { model, provider_model } = target.ok_or_else(unknown)?;
 
-        let prices = PriceList::of(model);
+        let prices = PriceList::of(model, self.api);
         let region = self.region.as_deref();
         if let Some(region) = region
             && !prices.is_empty()

@@ -27,8 +27,6 @@ struct ModelUse {
     generates: bool,
     is_listed_to_generate: bool,
     embeds: bool,
-    /// Whether a route serves it only through Anthropic's API, which charges extra for cache writes.
-    is_anthropic: bool,
 }
 
 impl ModelUse {
@@ -47,7 +45,6 @@ impl ModelUse {
 
         // Several currencies on one route are already reported.
         self.currencies.extend(units.iter().find(|unit| unit.is_money()));
-        self.is_anthropic |= apis().all(|api| *api == Api::Anthropic);
         self.embeds |= embeds;
         self.generates |= !embeds;
         self.is_listed_to_generate |= !embeds && !meter.models.is_empty();
@@ -172,7 +169,7 @@ fn check_model(model: &Partial<Model>, used: &ModelUse, path: &ValuePath<'_>, fi
 
     check_price_overrides(model, has_output, path, findings);
     if has_output && !used.currencies.is_empty() {
-        check_cache_prices(model, used, path, findings);
+        check_cache_price(model, path, findings);
     }
 
     match (&model.per_million, used.currencies.first()) {
@@ -186,28 +183,14 @@ fn check_model(model: &Partial<Model>, used: &ModelUse, path: &ValuePath<'_>, fi
     }
 }
 
-fn check_cache_prices(
-    model: &Partial<Model>,
-    used: &ModelUse,
-    path: &ValuePath<'_>,
-    findings: &mut Findings<'_>,
-) {
+fn check_cache_price(model: &Partial<Model>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     let Some(Some(prices)) = &model.per_million else { return };
-    if prices.input == Decimal::ZERO {
-        return;
-    }
-
-    let path = path.key("per_million");
-    let help = "add the provider's price, or repeat `input` if it has none";
-    if prices.cache_read.is_none() {
-        let sentence =
-            "Without `cache_read`, cached input is billed at the `input` price, often ten times too high.";
-        findings.warning(&path, sentence, help);
-    }
-    if prices.cache_write.is_none() && used.is_anthropic {
-        let sentence = "Without `cache_write`, cache writes are billed at the `input` price, \
-            but Anthropic charges more.";
-        findings.warning(&path, sentence, help);
+    if prices.input != Decimal::ZERO && prices.cache_read.is_none() {
+        findings.warning(
+            &path.key("per_million"),
+            "Without `cache_read`, cached input is billed at the `input` price, often ten times too high.",
+            "add the provider's price, or repeat `input` if it has none",
+        );
     }
 }
 
