@@ -16,9 +16,9 @@ pub enum Loss {
     OfConfiguration(String),
     #[error(
         "The import omits settings of {tenants} tenant(s), such as {setting} of \"{tenant}\". Repeat each value \
-         to keep it, or write `null` to remove it."
+         to keep it, or remove it by name, as in `{removal}`."
     )]
-    OmittedSettings { tenants: usize, tenant: TenantId, setting: String },
+    OmittedSettings { tenants: usize, tenant: TenantId, setting: String, removal: String },
     #[error(
         "Without its record, the API keys of tenant \"{tenant}\", such as {key}, would get {gain}. To stop them, \
          first run `quorumgate tenant suspend` or `quorumgate key delete`."

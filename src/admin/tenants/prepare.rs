@@ -45,37 +45,39 @@ pub(super) fn replace(context: &TenantContext, yaml: &str) -> Result<PreparedImp
     }
 
     let tenants = omitted.len();
-    let loss = omitted.into_iter().next().map(|(tenant, setting)| Loss::OmittedSettings {
+    let loss = omitted.into_iter().next().map(|(tenant, (setting, removal))| Loss::OmittedSettings {
         tenants,
         tenant,
         setting,
+        removal,
     });
     Ok(PreparedImport { loss, ..import(context, records)? })
 }
 
-/// A setting of `current` for which `entry` has neither a value nor `null`.
+/// A setting of `current` for which `entry` has neither a value nor `null`, and the YAML that would remove it.
 fn omitted_setting(
     context: &TenantContext,
     current: &TenantRecord,
     entry: &Tenant,
     nulls: &Columns,
-) -> Option<String> {
+) -> Option<(String, String)> {
     if let Some(plan) = &current.plan
         && entry.plan.is_none()
         && !nulls.has_plan
     {
-        return Some(format!("the plan {}", context.document.current_plan_name(plan)));
+        let setting = format!("the plan {}", context.document.current_plan_name(plan));
+        return Some((setting, "plan: null".to_owned()));
     }
     if let Some(anchor) = current.billing_anchor
         && entry.billing_anchor.is_none()
         && !nulls.has_billing_anchor
     {
-        return Some(format!("the billing anchor {anchor}"));
+        return Some((format!("the billing anchor {anchor}"), "billing_anchor: null".to_owned()));
     }
 
     let is_named = |quota: &QuotaName| entry.limits.contains_key(quota) || nulls.quotas.contains(quota);
     let (quota, limit) = current.all_limits().find(|(quota, _)| !is_named(quota))?;
-    Some(format!("the limit {quota}={limit}"))
+    Some((format!("the limit {quota}={limit}"), format!("limits: {{{quota}: null}}")))
 }
 
 /// Changes only the settings that the patches name.

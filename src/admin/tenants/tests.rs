@@ -168,6 +168,9 @@ fn an_import_removes_a_setting_only_by_null() {
         assert_matches!(import(entry).loss, Some(Loss::OmittedSettings { setting, .. }) if setting == omitted);
     }
 
+    let message = import("{plan: null, billing_anchor: null, limits: null}").loss.unwrap().to_string();
+    assert!(message.contains("`limits: {monthly: null}`"), "{message}");
+
     let removal = import("{plan: null, billing_anchor: null, limits: {monthly: null}}");
     assert_eq!(removal.loss, None);
     assert_eq!(
