@@ -10,7 +10,7 @@ use api::config::{
 use api::contracts::LIST_CONTRACTS;
 use config::columns;
 use config::diagnostic::Diagnostic;
-use config::diff::{contract_differences, differences};
+use config::diff::{Difference, add_billing_differences, contract_differences, differences};
 use gateway_io::note;
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ impl Diff {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         let before = fetch_yaml(self.admin.address, Some(self.before)).await?;
         let after = fetch_yaml(self.admin.address, self.after).await?;
-        let mut changes = differences(&before, &after).map_err(InvalidYaml)?;
+        let mut changes = revision_differences(&before, &after).map_err(InvalidYaml)?;
         if config::yaml::read_all(&after).is_ok_and(|tree| tree.get("contracts").is_some()) {
             let hashes = async |revision| {
                 let call = LIST_CONTRACTS.with_query(&RevisionQuery { revision });
@@ -161,6 +161,15 @@ impl Confirm {
     }
 }
 
+/// As `plan`, includes the billing defaults that change although neither revision writes them.
+fn revision_differences(before: &str, after: &str) -> Result<Vec<Difference>, Diagnostic> {
+    let mut changes = differences(before, after)?;
+    if let (Ok(old), Ok(new)) = (config::gateway::parse(before), config::gateway::parse(after)) {
+        add_billing_differences(&old.value, &new.value, &mut changes);
+    }
+    Ok(changes)
+}
+
 /// The YAML of a revision, or of the active one for `None`.
 pub(super) async fn fetch_yaml(node: AdminAddress, revision: Option<u64>) -> Result<String, CommandError> {
     Ok(client::send(node, &GET_CONFIG.with_query(&RevisionQuery { revision }), READ_TIMEOUT).await?.value.0)
@@ -200,6 +209,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_derived_keep_periods_is_a_difference() {
+        let yaml =
+            |limit: &str| format!("quotas: {{q: {{key: all, period: month, limit: {limit}}}}}\nroutes: []");
+        let changes = revision_differences(&yaml("9"), &yaml("{included: 9, up_to: 20}")).expect("YAML");
+
+        let kept =
+            changes.iter().find(|change| change.path == "quotas.q.keep_periods").expect("it is listed");
+        assert_eq!((kept.before.as_deref(), kept.after.as_deref()), (Some("1"), Some("13")));
+    }
 
     #[test]
     fn the_history_has_a_line_per_revision_and_the_deadline_of_a_trial() {
