@@ -25,7 +25,7 @@
 //! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
-//! | `earlier_limits`, `carry_over` | how grants outlast a lower limit; a closed period |
+//! | `earlier_limits`, `grant_transfer` | how grants outlast a lower limit; a closed period |
 //! | `usage`, `notices`, `plan_names` | queries for the admin API and for webhooks; how they show renamed plans |
 //! | `sweep`, `retention` | expiry; what extends or shortens the time until then |
 
@@ -39,7 +39,6 @@ mod billing_finality;
 mod billing_terms;
 pub(crate) mod block;
 pub(crate) mod calendar;
-pub(crate) mod carry_over;
 mod change;
 pub(crate) mod closed_periods;
 pub(crate) mod configuration;
@@ -52,6 +51,7 @@ mod fixed_windows;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod gaps;
+pub(crate) mod grant_transfer;
 mod grants;
 pub(crate) mod history;
 pub(crate) mod holders;

@@ -50,7 +50,7 @@ impl State {
 
         // The closure has started a new version of the accounts.
         for id in closed {
-            Arc::make_mut(&mut self.records.accounts).carry_grants_over(id);
+            Arc::make_mut(&mut self.records.accounts).transfer_grants(id);
         }
         Ok(())
     }

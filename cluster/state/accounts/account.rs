@@ -6,8 +6,8 @@ use std::sync::Arc;
 use config::ids::PlanName;
 
 use super::billing_terms::{EarlierTerms, Terms};
-use super::carry_over::CarryOver;
 use super::earlier_limits::EarlierLimits;
+use super::grant_transfer::GrantTransfer;
 use super::ids::{HolderId, Minute};
 use super::label::Label;
 use super::losses::SettledLosses;
@@ -52,7 +52,7 @@ pub(crate) struct Details {
     /// The part of `granted` that came from resets.
     pub restored: u64,
     pub earlier_limits: EarlierLimits,
-    pub carry_over: CarryOver,
+    pub grant_transfer: GrantTransfer,
 
     /// Oldest first.
     pub earlier_terms: Vec<EarlierTerms>,
@@ -86,7 +86,7 @@ static NO_DETAILS: Details = Details {
     granted: 0,
     restored: 0,
     earlier_limits: EarlierLimits::NONE,
-    carry_over: CarryOver::NONE,
+    grant_transfer: GrantTransfer::NONE,
     earlier_terms: Vec::new(),
     models: ModelUsage::EMPTY,
     paid_by_credit: 0,
@@ -131,7 +131,7 @@ impl Details {
     /// [`Details::topped_up`], and what closed periods have kept of the same grants. The `granted_before` of a
     /// receipt is a part of this sum.
     pub fn all_grants(&self) -> u64 {
-        self.topped_up().saturating_add(self.carry_over.left_behind)
+        self.topped_up().saturating_add(self.grant_transfer.left_behind)
     }
 
     pub fn lease(&self, holder: HolderId) -> Option<&Lease> {

@@ -230,7 +230,7 @@ impl Accounts {
             return self.update_old_thresholds(quota, id, account);
         }
         // A closed account is not used up just because its grants have moved on.
-        let is_frozen = self.is_carrying_over(id, account);
+        let is_frozen = self.is_transferring_grants(id, account);
         let reached_before = account.details().reached;
         let mut reached = if is_frozen { reached_before } else { self.reached_share(quota, id, account) };
 

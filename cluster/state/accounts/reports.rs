@@ -101,7 +101,7 @@ impl Accounts {
         let credit_key = credit.as_ref().map(Credit::key);
         self.save(id, account);
         self.save_credit(id, credit);
-        self.continue_carry_over(id);
+        self.continue_grant_transfer(id);
 
         if let Some(credit_key) = credit_key
             && has_waiting_requests

@@ -66,7 +66,7 @@ impl Accounts {
 
         for id in visited {
             // This precedes the move to the history. It changes another account, so none is copied in advance.
-            self.continue_carry_over(id);
+            self.continue_grant_transfer(id);
             if let Some(account) = self.store.get(id).cloned() {
                 self.sweep_account(id, account);
             }

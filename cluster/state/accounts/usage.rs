@@ -245,9 +245,9 @@ impl Accounts {
         }
 
         // A final row is the same before and after the sweep has moved the last of its grants.
-        let carried_over = self.due_carry_over(quota, id, &account);
-        if carried_over > 0 && self.is_final(id) {
-            account.details_mut().granted -= carried_over;
+        let transferred = self.due_grant_transfer(quota, id, &account);
+        if transferred > 0 && self.is_final(id) {
+            account.details_mut().granted -= transferred;
         }
 
         let balance = self.balance(quota, id, &account);

@@ -7,14 +7,14 @@
 //! | parts of their own | 9 | `settled_losses` and `paid_by_credit` |
 //! | none | 10 | `pledged`, which is derived from the pledges |
 //! | [`BlockV1`](super::block::BlockV1) | 11 | all of the above and `standing`; fixed windows keep the older layouts |
-//! | [`KeptGrantsV1`], after the rows of a block | 12 | `earlier_limits` and `carry_over` |
+//! | [`KeptGrantsV1`], after the rows of a block | 12 | `earlier_limits` and `grant_transfer` |
 
 use config::ids::PlanName;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::account::{Account, Constraint, Details, Lease};
-use crate::accounts::carry_over::CarryOver;
 use crate::accounts::earlier_limits::EarlierLimits;
+use crate::accounts::grant_transfer::GrantTransfer;
 use crate::accounts::notices::{EventState, Events, Shortfall};
 use crate::accounts::{AccountId, EarlierTerms, HolderId, Label, Minute, ModelUsage, SettledLosses, Terms};
 use crate::digest::Digester;
@@ -57,19 +57,19 @@ pub struct BillingV1 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KeptGrantsV1 {
     earlier_limits: EarlierLimits,
-    carry_over: CarryOver,
+    grant_transfer: GrantTransfer,
 }
 
 impl KeptGrantsV1 {
     /// `None` if both fields are at their defaults.
-    pub(super) fn of(&Details { earlier_limits, carry_over, .. }: &Details) -> Option<Self> {
-        let is_default = earlier_limits == EarlierLimits::NONE && carry_over == CarryOver::NONE;
-        if is_default { None } else { Some(Self { earlier_limits, carry_over }) }
+    pub(super) fn of(&Details { earlier_limits, grant_transfer, .. }: &Details) -> Option<Self> {
+        let is_default = earlier_limits == EarlierLimits::NONE && grant_transfer == GrantTransfer::NONE;
+        if is_default { None } else { Some(Self { earlier_limits, grant_transfer }) }
     }
 
     pub(super) fn restore_into(self, details: &mut Details) {
         details.earlier_limits = self.earlier_limits;
-        details.carry_over = self.carry_over;
+        details.grant_transfer = self.grant_transfer;
     }
 }
 
@@ -292,15 +292,15 @@ struct EarlierLimitsV1 {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "CarryOver")]
-struct CarryOverV1 {
+#[serde(remote = "GrantTransfer")]
+struct GrantTransferV1 {
     is_source: bool,
     left_behind: u64,
 }
 
 stored_as! {
     EarlierLimits => EarlierLimitsV1,
-    CarryOver => CarryOverV1,
+    GrantTransfer => GrantTransferV1,
     Lease => LeaseV1,
     Constraint => ConstraintV1,
     SettledLosses => SettledLossesV1,

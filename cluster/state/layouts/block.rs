@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::account::KeptGrantsV1;
 use crate::accounts::account::{Account, Constraint, Details, Lease};
 use crate::accounts::block::Block;
-use crate::accounts::carry_over::CarryOver;
 use crate::accounts::earlier_limits::EarlierLimits;
+use crate::accounts::grant_transfer::GrantTransfer;
 use crate::accounts::history::HistorySweep;
 use crate::accounts::notices::{EventState, Events};
 use crate::accounts::standing::Standing;
@@ -180,7 +180,7 @@ impl RowV1 {
             granted: extras.granted,
             restored: extras.restored,
             earlier_limits: EarlierLimits::NONE,
-            carry_over: CarryOver::NONE,
+            grant_transfer: GrantTransfer::NONE,
             earlier_terms: extras.earlier_terms,
             models: extras.models,
             paid_by_credit: extras.paid_by_credit,

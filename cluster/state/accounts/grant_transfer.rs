@@ -19,21 +19,21 @@ use super::shares::owner;
 
 /// An account's part in the move of grants. The successor of a closed period can be closed too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CarryOver {
+pub(crate) struct GrantTransfer {
     /// Its period was closed while it had unspent grants.
     pub is_source: bool,
     /// The grants that have stayed in the closed periods before it, because they are spent or still leased.
     pub left_behind: u64,
 }
 
-impl CarryOver {
+impl GrantTransfer {
     pub const NONE: Self = Self { is_source: false, left_behind: 0 };
 }
 
 impl Accounts {
     /// Moves the unspent grants of all keys of a tenant, in the quota and the period of `closed`. Must follow the
     /// new settings of the closure, because an account keeps a new anchor from replacing its period.
-    pub(crate) fn carry_grants_over(&mut self, closed: AccountId) {
+    pub(crate) fn transfer_grants(&mut self, closed: AccountId) {
         if !self.keeps_grants() || !self.may_have_grants(closed) {
             return;
         }
@@ -51,7 +51,7 @@ impl Accounts {
         for id in accounts {
             let first = grants.partition_point(|(_, grant)| grant.account < id);
             let end = grants.partition_point(|(_, grant)| grant.account <= id);
-            self.start_carry_over(id, &grants[first..end]);
+            self.start_grant_transfer(id, &grants[first..end]);
         }
     }
 
@@ -67,7 +67,7 @@ impl Accounts {
     }
 
     /// Opens the successor of the closed account `id`, and moves the `grants` that are not spent to it.
-    fn start_carry_over(&mut self, id: AccountId, grants: &[(AdjustmentId, Receipt)]) {
+    fn start_grant_transfer(&mut self, id: AccountId, grants: &[(AdjustmentId, Receipt)]) {
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
         let Some(period) = self.period_of(id.key, 0) else { return };
         let next_id = AccountId { period, ..id };
@@ -77,14 +77,14 @@ impl Accounts {
         // An earlier closed period may yet release what it has leased, and that follows the grants.
         let outstanding = self
             .unspent_grants(quota, id, &account, Leases::CountAsUnspent)
-            .saturating_add(account.details().carry_over.left_behind);
+            .saturating_add(account.details().grant_transfer.left_behind);
         if outstanding == 0 {
             return;
         }
 
         let mut next = self.open(quota, next_id, Some(&account.label));
-        next.details_mut().carry_over.left_behind = all_grants;
-        account.details_mut().carry_over.is_source = true;
+        next.details_mut().grant_transfer.left_behind = all_grants;
+        account.details_mut().grant_transfer.is_source = true;
         // Holders confirm a constraint at once, which releases their draws before the period is final.
         self.update_constraint(quota, id, &mut account, Demand::Unmet);
         self.save(id, account);
@@ -94,17 +94,17 @@ impl Accounts {
         for (receipt_id, grant) in grants.iter().filter(|(_, it)| it.granted_before + it.net() > spent) {
             self.receipts.insert(*receipt_id, Receipt { account: next_id, ..grant.clone() });
         }
-        self.continue_carry_over(id);
+        self.continue_grant_transfer(id);
     }
 
     /// Whether the account's unspent grants move to the next period. A set-back can undo its closure.
-    pub(super) fn is_carrying_over(&self, id: AccountId, account: &Account) -> bool {
-        account.details().carry_over.is_source && self.is_closed(id)
+    pub(super) fn is_transferring_grants(&self, id: AccountId, account: &Account) -> bool {
+        account.details().grant_transfer.is_source && self.is_closed(id)
     }
 
     /// The grants that can leave a closed account now, because no node can spend them there.
-    pub(super) fn due_carry_over(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u64 {
-        if !self.is_carrying_over(id, account) {
+    pub(super) fn due_grant_transfer(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> u64 {
+        if !self.is_transferring_grants(id, account) {
             return 0;
         }
 
@@ -115,10 +115,12 @@ impl Accounts {
 
     /// Moves what a closed account has released to the key's current account. It expires instead if the period
     /// that had the grants has ended meanwhile.
-    pub(super) fn continue_carry_over(&mut self, id: AccountId) {
-        let Some(stored) = self.store.get(id).filter(|it| it.details().carry_over.is_source) else { return };
+    pub(super) fn continue_grant_transfer(&mut self, id: AccountId) {
+        let Some(stored) = self.store.get(id).filter(|it| it.details().grant_transfer.is_source) else {
+            return;
+        };
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
-        let amount = self.due_carry_over(quota, id, &self.open(quota, id, None));
+        let amount = self.due_grant_transfer(quota, id, &self.open(quota, id, None));
         if amount == 0 {
             return;
         }
@@ -129,10 +131,10 @@ impl Accounts {
         if let Some(period) = self.period_of(id.key, 0) {
             let current_id = AccountId { period, ..id };
             let mut current = self.open(quota, current_id, None);
-            let moved = amount.min(current.details().carry_over.left_behind);
+            let moved = amount.min(current.details().grant_transfer.left_behind);
             if moved > 0 {
                 let details = current.details_mut();
-                details.carry_over.left_behind -= moved;
+                details.grant_transfer.left_behind -= moved;
                 details.granted += moved;
                 self.update_constraint(quota, current_id, &mut current, Demand::Met);
                 self.save(current_id, current);
