@@ -24,7 +24,7 @@ use world::World;
 use world::fatal::Fatal;
 
 pub use self::file::{BackupInfo, InvalidBackup, Verifier, chunks};
-pub use self::old_data::OldData;
+pub use self::old_data::{LaterData, OldData};
 use crate::raft::machine::{check_protocol, switch_offline};
 use crate::raft::offline::DiskContents;
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
@@ -77,11 +77,13 @@ pub enum RestoreError {
     )]
     Diverged { data: PathBuf },
     #[error(
-        "Cannot read the old data in {}: {source}. Without it, the restore would undo the revocations after the \
+        "Cannot read the old data in {}: {source}. Without it, the restore may undo the revocations after the \
          backup. Name the data directory of another old node with --compare, or pass --allow-data-loss.",
         .data.display()
     )]
     OldDataUnreadable { data: PathBuf, source: io::Error },
+    #[error("Cannot move {} aside: {source}", .data.display())]
+    MoveAside { data: PathBuf, source: io::Error },
     #[error("Cannot keep the suspensions after the backup. {0}")]
     Suspensions(TenantsError),
     #[error(transparent)]
@@ -176,10 +178,27 @@ impl DecodedBackup {
     ///
     /// # Errors
     /// [`RestoreError::Suspensions`].
-    pub fn carry_over(&mut self, old: &OldData, node: Option<&NodeFile>) -> Result<(), RestoreError> {
+    pub fn carry_over(&mut self, later: &LaterData, node: Option<&NodeFile>) -> Result<(), RestoreError> {
         let protocol_max = node.and_then(|node| node.cluster.protocol_max).unwrap_or(PROTOCOL_MAX);
-        let carried = self.content.state.carry_over(&old.state, self.info.index + 1, protocol_max);
+        let states = Vec::from_iter(later.clusters().iter().map(|old| &old.state));
+        let carried = self.content.state.carry_over(&states, self.info.index + 1, protocol_max);
         carried.map_err(RestoreError::Suspensions)
+    }
+
+    /// The checks of [`Self::restore`] that need no empty data directory.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn check(&self, world: &World, node: &NodeFile, force: bool) -> Result<(), RestoreError> {
+        let _lock = self.lock(world, node)?;
+        Ok(recover::peers::check_offline(world, node, force).await?)
+    }
+
+    /// Locks the data directory, if `node` can run this backup's protocol.
+    fn lock(&self, world: &World, node: &NodeFile) -> Result<Box<dyn Send + Sync>, RestoreError> {
+        let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
+        check_protocol(self.info.protocol, protocol_max).map_err(RestoreError::Node)?;
+        recover::lock(world, node, &node.data).map_err(RestoreError::Node)
     }
 
     /// Turns the empty data directory of the stopped `node` into a new single-node cluster with this state.
@@ -193,14 +212,11 @@ impl DecodedBackup {
         node: &NodeFile,
         force: bool,
     ) -> Result<Recovered, RestoreError> {
-        let Self { info, content } = self;
-        let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
-        check_protocol(info.protocol, protocol_max).map_err(RestoreError::Node)?;
-
-        let _lock = recover::lock(world, node, &node.data).map_err(RestoreError::Node)?;
+        let _lock = self.lock(world, node)?;
         check_empty(world, &node.data)?;
         recover::peers::check_offline(world, node, force).await?;
 
+        let Self { info, content } = self;
         let held = DiskContents::from(content);
         let recovered =
             recover::write_cluster(world, node, &node.data, held, info.cluster_id, "cluster restore").await;

@@ -6,19 +6,31 @@ use std::sync::Arc;
 
 use crate::State;
 use crate::command::Command;
-use crate::keyring::KeyringChange;
+use crate::keyring::{Keyring, KeyringChange};
 use crate::tenants::{TenantsChange, TenantsError};
 
 impl State {
-    /// Stops the credentials and tenants of this backup that `later`, a later state of its cluster, has
-    /// stopped. It adds no API key and no operator, and lifts no revocation, pause or suspension.
+    /// Stops the credentials and tenants of this backup that any of the `later` states has stopped. It adds
+    /// no API key and no operator, and lifts no revocation, pause or suspension.
     ///
+    /// - `later`: states that descend from the backup. If several have replaced a secret, the last one wins.
     /// - `index`: the log index of the restore.
     /// - `protocol_max`: the newest protocol that the restored node may use.
     ///
     /// # Errors
     /// There is no room for a suspension. The state must then be discarded.
-    pub fn carry_over(&mut self, later: &Self, index: u64, protocol_max: u16) -> Result<(), TenantsError> {
+    pub fn carry_over(&mut self, later: &[&Self], index: u64, protocol_max: u16) -> Result<(), TenantsError> {
+        let backup = Arc::clone(&self.records.keyring);
+        later.iter().try_for_each(|later| self.carry_over_from(later, &backup, index, protocol_max))
+    }
+
+    fn carry_over_from(
+        &mut self,
+        later: &Self,
+        backup: &Keyring,
+        index: u64,
+        protocol_max: u16,
+    ) -> Result<(), TenantsError> {
         // The backup's protocol may be unable to store the later revocations.
         let protocol = later.protocol().min(protocol_max);
         if protocol > self.protocol() {
@@ -34,7 +46,12 @@ impl State {
         later.bind_stored_revocations(index);
         later.follow_issuers_of(self, index);
         let binds_revocations = self.binds_revocations();
-        Arc::make_mut(&mut self.records.keyring).carry_over(later.keyring(), index, binds_revocations);
+        Arc::make_mut(&mut self.records.keyring).carry_over(
+            later.keyring(),
+            backup,
+            index,
+            binds_revocations,
+        );
 
         for (id, status) in later.tenants().statuses() {
             if let Some(suspension) = &status.suspension
@@ -85,7 +102,7 @@ mod tests {
         let (mut backup, index) = (cluster.state.clone(), cluster.index);
         change(&mut cluster, after);
 
-        backup.carry_over(&cluster.state, index + 1, PROTOCOL_MAX).expect("there is room");
+        backup.carry_over(&[&cluster.state], index + 1, PROTOCOL_MAX).expect("there is room");
         through_snapshot(&backup)
     }
 
@@ -144,6 +161,32 @@ mod tests {
         assert_eq!(working(&state), [1, 8, 16, 17]);
         let cannot_be_imported = [3, 7, 21].map(|hash| state.keyring().is_revoked(&KeyHash([hash; 32])));
         assert_eq!(cannot_be_imported, [true; 3]);
+    }
+
+    #[test]
+    fn what_one_of_two_later_clusters_has_stopped_stays_stopped() {
+        let before =
+            || (1..).zip(["kept", "first", "second", "rotated"]).map(|(hash, name)| create(name, hash));
+        let now = UnixMs(DAY);
+        let hash = KeyHash([14; 32]);
+        let rotate =
+            KeyringChange::Rotate { name: name("rotated"), hash, replaced_until: now, now, again: false };
+        let after = [
+            vec![],
+            vec![KeyringChange::Delete(name("first")), rotate],
+            vec![KeyringChange::RevokeSecret(KeyHash([3; 32]))],
+        ];
+        let [backup, first, second] = after.map(|changes| {
+            let mut cluster = Cluster::with(10, 10);
+            change(&mut cluster, before().chain(changes));
+            cluster
+        });
+
+        for later in [[&first.state, &second.state], [&second.state, &first.state]] {
+            let mut state = backup.state.clone();
+            state.carry_over(&later, backup.index + 1, PROTOCOL_MAX).expect("there is room");
+            assert_eq!(working(&through_snapshot(&state)), [1, 14]);
+        }
     }
 
     #[test]
@@ -219,7 +262,7 @@ mod tests {
         cluster.tenants(0, suspend(&late)).expect("there is room");
         cluster.tenants(0, TenantsChange::Resume(early.clone())).expect("it is suspended");
 
-        backup.carry_over(&cluster.state, index + 1, PROTOCOL_MAX).expect("there is room");
+        backup.carry_over(&[&cluster.state], index + 1, PROTOCOL_MAX).expect("there is room");
 
         let state = through_snapshot(&backup);
         assert!([early, late].iter().all(|id| state.tenants().suspension(id).is_some()));

@@ -113,6 +113,11 @@ impl Verifier {
         self.push_with(bytes, |_, _| Ok(()))
     }
 
+    /// The header, once it has been pushed.
+    pub fn header(&self) -> Option<&BackupInfo> {
+        self.info.as_ref()
+    }
+
     /// Like [`Self::push`], and passes each intact snapshot record to `on_record`.
     pub(super) fn push_with(
         &mut self,

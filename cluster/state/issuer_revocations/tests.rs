@@ -185,7 +185,7 @@ fn a_restore_keeps_a_later_revocation_under_the_name_in_the_backup() {
         configure(&mut cluster, &[("new", A)]);
         revoke_ann(&mut cluster, "new");
 
-        restored.carry_over(&cluster.state, index + 1, of_node).expect("there is room");
+        restored.carry_over(&[&cluster.state], index + 1, of_node).expect("there is room");
 
         cluster.state = through_snapshot(&restored);
         assert!(is_revoked(&cluster, "old", A));

@@ -203,6 +203,10 @@ backup:
 restore:
   # A file in `backup.claimName`, or `-` for standard input.
   file: ""
+  # The claims of the old voters, separated by spaces. Their later revocations stay in effect.
+  claims: ""
+  # More arguments for `quorumgate cluster restore`, such as --allow-data-loss.
+  args: []
 
 # The listener for Envoy's rate limit service, forward auth and /v1/check, on port 8081 of the Service FULLNAME-quota-service.
 quotaService:

@@ -3,15 +3,16 @@
 mod command_line;
 mod credentials;
 mod grants;
+mod search;
 mod tenants;
 mod undone;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cluster::backup::{DecodedBackup, OldData, RestoreError};
+use cluster::backup::{DecodedBackup, LaterData, RestoreError};
 use config::node::NodeFile;
 use gateway_io::os::real;
 use serde::Serialize;
@@ -37,10 +38,13 @@ pub struct Restore {
     #[arg(long)]
     inspect: bool,
     /// A data directory of the old cluster. Keep the revocations, deleted credentials and suspensions that it
-    /// has recorded after the backup, and list the changes that the restore undoes. Defaults to the most recent
-    /// one beside or inside the node's data directory.
+    /// has recorded after the backup, and list the changes that the restore undoes. Can be repeated. Defaults
+    /// to the directories beside or inside the node's own, and the later backups beside the file.
     #[arg(long, value_name = "DIRECTORY")]
-    compare: Option<PathBuf>,
+    compare: Vec<PathBuf>,
+    /// Rename a data directory that is not empty, for example from `node` to `node.old-1`.
+    #[arg(long, conflicts_with = "inspect")]
+    move_aside: bool,
     /// Restore the backup as it is, so that credentials that were revoked or deleted since work again.
     #[arg(long)]
     allow_data_loss: bool,
@@ -51,8 +55,6 @@ pub struct Restore {
 
 /// The backups of a directory that an error lists.
 const LISTED_MAX: usize = 50;
-/// The entries of one directory that the search for old data visits.
-const SEARCHED_MAX: usize = 10_000;
 
 #[derive(Debug, thiserror::Error)]
 enum SourceError {
@@ -92,15 +94,15 @@ impl Restore {
         let mut decoded = read(&self.file)?;
         let backup = BackupSummary::new(&self.file, decoded.info.clone());
 
-        let comparison = match self.old_data(&decoded, node.as_ref()).await? {
-            Some(old) if self.allow_data_loss => Comparison::new(decoded.state(), None, &old),
-            Some(old) => {
-                let original = decoded.state().clone();
-                decoded.carry_over(&old, node.as_ref())?;
-                Comparison::new(&original, Some(decoded.state()), &old)
-            }
-            None => Comparison::default(),
+        let later = self.later_data(&decoded, node.as_ref()).await?;
+        let comparison = if self.allow_data_loss {
+            Comparison::new(decoded.state(), None, &later)
+        } else {
+            let original = decoded.state().clone();
+            decoded.carry_over(&later, node.as_ref())?;
+            Comparison::new(&original, Some(decoded.state()), &later)
         };
+        drop(later);
         let losses = comparison.describe(decoded.state());
 
         let node_to_restore = if self.inspect { None } else { node };
@@ -109,6 +111,13 @@ impl Restore {
             print::result(format, &InspectOutput { backup, comparison }, &text)?;
             return Ok(ExitCode::SUCCESS);
         };
+
+        if self.move_aside && !search::entries(&node.data).is_empty() {
+            decoded.check(&real(), &node, self.force).await?;
+            let moved = move_aside(&node.data)
+                .map_err(|source| RestoreError::MoveAside { data: node.data.clone(), source })?;
+            gateway_io::print::notice(&format!("Moved the old data to {}.", moved.display()));
+        }
 
         let recovered = decoded.restore(&real(), &node, self.force).await?;
         let cluster_id = format!("{:032x}", recovered.cluster_id);
@@ -125,47 +134,42 @@ impl Restore {
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn old_data(
+    async fn later_data(
         &self,
         backup: &DecodedBackup,
         node: Option<&NodeFile>,
-    ) -> Result<Option<OldData>, RestoreError> {
-        match (&self.compare, node) {
-            (Some(data), _) => backup.read_old_data(&real(), data).await.map(Some),
-            (None, Some(node)) if !self.allow_data_loss => {
-                backup.find_old_data(&real(), node, &directories_near(&node.data)).await
-            }
-            (None, _) => Ok(None),
+    ) -> Result<LaterData, RestoreError> {
+        let mut named = LaterData::default();
+        for data in &self.compare {
+            named.add(backup.read_old_data(&real(), data).await?);
         }
+        let Some(node) = node else { return Ok(named) };
+        if self.allow_data_loss {
+            return Ok(named);
+        }
+
+        let mut found = backup.find_old_data(&real(), node, &search::directories_near(&node.data)).await;
+        if self.file != Path::new("-")
+            && let Some(later) = search::later_backup(&self.file, &backup.info)
+        {
+            found.add(later);
+        }
+        if self.compare.is_empty() {
+            return found.checked();
+        }
+
+        // The operator has chosen the clusters, but another of their nodes may have newer data.
+        named.update(found);
+        Ok(named)
     }
 }
 
-/// Where an operator moves the old data: beside the data directory, into a subdirectory if it is a volume, or
-/// with its parent.
-fn directories_near(data: &Path) -> Vec<PathBuf> {
-    let Ok(data) = std::path::absolute(data) else { return Vec::new() };
-    let paths =
-        data.ancestors().take(2).flat_map(entries).chain(in_renamed_parents(&data).unwrap_or_default());
-
-    let mut directories = Vec::from_iter(paths.filter(|path| *path != data && path.is_dir()));
-    directories.sort();
-    directories
-}
-
-/// For `data/node-1`, paths such as `data.old/node-1`. An unrelated name may belong to a rehearsal.
-fn in_renamed_parents(data: &Path) -> Option<Vec<PathBuf>> {
-    let name = data.file_name()?;
-    let parent = data.parent()?;
-    let parent_name = parent.file_name()?.to_str()?;
-
-    let mut renamed = entries(parent.parent()?);
-    renamed.retain(|path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(parent_name)));
-    Some(renamed.iter().map(|path| path.join(name)).collect())
-}
-
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    let Ok(listing) = directory.read_dir() else { return Vec::new() };
-    listing.flatten().take(SEARCHED_MAX).map(|entry| entry.path()).collect()
+/// Returns the new path.
+fn move_aside(data: &Path) -> io::Result<PathBuf> {
+    let mut paths = (1..=u16::MAX).map(|number| data.with_added_extension(format!("old-{number}")));
+    let free = paths.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    fs::rename(data, &free)?;
+    Ok(free)
 }
 
 fn read(path: &Path) -> Result<DecodedBackup, CommandError> {

@@ -183,6 +183,46 @@ fn a_restore_finds_the_old_data_and_keeps_its_revocations() {
 }
 
 #[test]
+fn a_restore_uses_the_newest_of_all_old_directories_and_later_backups() {
+    // given a key that is deleted before a second backup, and another while node-1 is down
+    let mut cluster = Cluster::start(3, GATEWAY);
+    let folder = cluster.folder.path().to_owned();
+    let restore = |args: &[&str]| {
+        quorumgate(&folder, &[&["cluster", "restore", "a.backup", "--config", "node-1.yaml"], args].concat())
+    };
+    ok(&cluster.run(&["key", "create", "early"]));
+    ok(&cluster.run(&["key", "create", "late"]));
+    ok(&cluster.cluster(0, &["backup", "a.backup"]));
+    ok(&cluster.run(&["key", "delete", "early"]));
+    ok(&cluster.cluster(0, &["backup", "b.backup"]));
+    cluster.kill(0);
+    wait_until("the key is deleted", || {
+        let deleted = support::request(cluster.nodes[1].admin, "DELETE", "/v1/keys/late", &[], "");
+        deleted.is_ok_and(|response| matches!(response.status, 200 | 404))
+    });
+
+    // when the others still run, then no directory is moved
+    assert!(!restore(&["--move-aside"]).status.success());
+    assert!(!folder.join("data/node-1.old-1").exists());
+
+    // when they are stopped, then both keys stay deleted, even if only the stale directory is named
+    cluster.kill(1);
+    cluster.kill(2);
+    for args in [&["--inspect", "--compare", "data/node-1"][..], &["--move-aside"]] {
+        let output = ok(&restore(args));
+        assert!(output.contains("API key early was deleted\n  API key late was deleted\n"), "{output}");
+        assert!(!output.contains("may have later revocations"), "{output}");
+    }
+    assert!(folder.join("data/node-1.old-1").exists());
+
+    // when every disk is lost, then the second backup is used, and its limit is named
+    std::fs::remove_dir_all(folder.join("data")).expect("removed");
+    let output = ok(&restore(&[]));
+    assert!(output.contains("in effect:\n  API key early was deleted\nRepeat"), "{output}");
+    assert!(output.contains("may have later revocations: node-1"), "{output}");
+}
+
+#[test]
 fn a_restore_uses_only_old_data_that_continues_its_backup() {
     // given a cluster with two backups, and a long log after them
     let mut cluster = Cluster::start(1, GATEWAY);

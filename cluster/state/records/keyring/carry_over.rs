@@ -31,29 +31,41 @@ impl Keyring {
 
     /// Must follow the deletion of [`Self::deleted_in`].
     ///
+    /// - `backup`: this keyring before anything was carried over. A secret that `later` still has from there
+    ///   does not replace one that another later keyring has provided.
     /// - `binds_revocations`: whether the protocol can store the source of an issuer.
-    pub(crate) fn carry_over(&mut self, later: &Self, index: u64, binds_revocations: bool) {
-        self.carry_over_keys(later);
-        self.carry_over_operators(later);
+    pub(crate) fn carry_over(&mut self, later: &Self, backup: &Self, index: u64, binds_revocations: bool) {
+        self.carry_over_keys(later, backup);
+        self.carry_over_operators(later, backup);
         self.carry_over_revoked_secrets(later, index);
 
         self.revocations.merge(&later.revocations);
         if !binds_revocations {
             self.revocations.unbind();
         }
-        self.cookie_key = CookieKey(later.cookie_key().or(self.cookie_key()));
+        if later.cookie_key() != backup.cookie_key() {
+            self.cookie_key = CookieKey(later.cookie_key().or(self.cookie_key()));
+        }
         self.changed_at = index;
     }
 
-    fn carry_over_keys(&mut self, later: &Self) {
-        let backup = self.clone();
+    fn carry_over_keys(&mut self, later: &Self, backup: &Self) {
+        let before = self.clone();
         let mut changed = Vec::new();
-        for key in backup.keys() {
-            let Some(successor) = backup.successor_of(key, later) else { continue };
+        for key in before.keys() {
+            let Some(successor) = before.successor_of(key, later) else { continue };
             if later.is_paused(&successor.name) {
                 self.paused.set(&key.name, true);
             }
-            let restricted = restricted(key, successor);
+
+            let has_new_secret = backup
+                .key(&key.name)
+                .is_none_or(|old| old.hash != successor.hash || old.replaced != successor.replaced);
+            let mut restricted = restricted(key, successor);
+            if has_new_secret {
+                restricted.hash = successor.hash;
+                restricted.replaced = successor.replaced;
+            }
             if restricted != **key {
                 changed.push(restricted);
             }
@@ -64,14 +76,14 @@ impl Keyring {
         changed.into_iter().for_each(|key| self.api_keys.insert(key));
     }
 
-    fn carry_over_operators(&mut self, later: &Self) {
+    fn carry_over_operators(&mut self, later: &Self, backup: &Self) {
         let mut replacements = Vec::new();
         for operator in self.operators() {
             let name = &operator.name;
             let successor = later.operator(name);
             let scopes = later.allowed_scopes(name);
             let has_no_new_scope = scopes.iter().all(|scope| self.allowed_scopes(name).contains(scope));
-            if successor.as_ref() == Some(&operator) && scopes == self.allowed_scopes(name) {
+            if successor == backup.operator(name) && scopes == backup.allowed_scopes(name) {
                 continue;
             }
 
@@ -90,13 +102,11 @@ impl Keyring {
     }
 }
 
-/// `key` with the secrets of its `successor`, and only the access that both have.
+/// `key` with only the access that its `successor` has too.
 fn restricted(key: &ApiKey, successor: &ApiKey) -> ApiKey {
     ApiKey {
         scopes: key.scopes.iter().filter(|scope| successor.scopes.contains(scope)).cloned().collect(),
         expires: key.expires.into_iter().chain(successor.expires).min(),
-        hash: successor.hash,
-        replaced: successor.replaced,
         ..key.clone()
     }
 }

@@ -5,7 +5,9 @@
 {{- end }}
 {{- $pod := printf "%s-0" (include "quorumgate.fullname" $) }}
 {{- $isStreamed := eq . "-" }}
-# The StatefulSet adopts this claim by its name.
+{{- $args := list "cluster" "restore" (ternary . (printf "/backups/%s" (base .)) $isStreamed) "--config" "/etc/quorumgate/voter.yaml" "--move-aside" }}
+{{- $oldClaims := without (splitList " " ($.Values.restore.claims | default "")) "" (printf "data-%s" $pod) }}
+# The StatefulSet adopts this claim by its name. If it exists, the Job reads its old data.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -32,13 +34,17 @@ spec:
       containers:
         - name: restore
           {{- include "quorumgate.containerDefaults" $ | nindent 10 }}
-          args: [cluster, restore, {{ ternary . (printf "/backups/%s" (base .)) $isStreamed | quote }}, --config, /etc/quorumgate/voter.yaml]
+          args: {{ concat $args ($.Values.restore.args | default list) | toJson }}
           stdin: {{ $isStreamed }}
           stdinOnce: {{ $isStreamed }}
           env: [{name: POD_NAME, value: {{ $pod }}}]
           resources: {{ toJson $.Values.voters.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            {{- /* The restore searches beside /data/node, and locks what it reads. */}}
+            {{- range $index, $claim := $oldClaims }}
+            - {name: old-{{ $index }}, mountPath: /data/{{ $claim }}, subPath: node}
+            {{- end }}
             - {name: node-file, mountPath: /etc/quorumgate, readOnly: true}
             - {name: tls-cluster, mountPath: /tls/cluster, readOnly: true}
             {{- if not $isStreamed }}
@@ -46,6 +52,9 @@ spec:
             {{- end }}
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: data-{{ $pod }}}}
+        {{- range $index, $claim := $oldClaims }}
+        - {name: old-{{ $index }}, persistentVolumeClaim: {claimName: {{ quote $claim }}}}
+        {{- end }}
         {{- include "quorumgate.nodeFileVolume" (list "voter") | nindent 8 }}
         - {name: tls-cluster, secret: {secretName: {{ include "quorumgate.votersSecret" $ }}, optional: true}}
         {{- if not $isStreamed }}

@@ -1,6 +1,6 @@
 //! The changes after a backup: those that its restore keeps, and those that it undoes.
 
-use cluster::backup::OldData;
+use cluster::backup::LaterData;
 use serde::Serialize;
 use state::State;
 use state::certificates::StoredCertificates;
@@ -15,8 +15,10 @@ const CHANGES_MAX: usize = 200;
 /// Every field is null without data of the old cluster.
 #[derive(Default, Serialize)]
 pub struct Comparison {
-    /// The data directory of the old cluster.
-    compared_with: Option<String>,
+    /// The newest data directory or backup of each old cluster.
+    compared_with: Option<Vec<String>>,
+    /// The voters whose data directories may be newer.
+    unread_voters: Option<Vec<String>>,
     carried_over: Option<Vec<String>>,
     /// In the order in which to repeat them.
     undone: Option<Vec<String>>,
@@ -24,8 +26,9 @@ pub struct Comparison {
 
 impl Comparison {
     /// - `restored`: the backup with what was carried over from `old`. `None` if it is restored as it is.
-    pub fn new(backup: &State, restored: Option<&State>, old: &OldData) -> Self {
-        let later = &old.state;
+    pub fn new(backup: &State, restored: Option<&State>, old: &LaterData) -> Self {
+        let Some(later) = old.clusters().last().map(|newest| &newest.state) else { return Self::default() };
+
         let mut undone = Vec::new();
         if restored.is_none() {
             undone.extend(credentials::revocations(backup.keyring(), later.keyring(), later.keyring()));
@@ -38,7 +41,8 @@ impl Comparison {
         carried_over.extend(tenants::new_suspensions(backup.tenants(), restored.tenants()));
 
         Self {
-            compared_with: Some(old.path.display().to_string()),
+            compared_with: Some(old.clusters().iter().map(|it| it.path.display().to_string()).collect()),
+            unread_voters: Some(old.unread_voters()),
             carried_over: Some(carried_over),
             undone: Some(undone),
         }
@@ -47,10 +51,19 @@ impl Comparison {
     /// Without data of the old cluster, it names the credentials that may have been deleted.
     pub fn describe(&self, restored: &State) -> String {
         let details = match self {
-            Self { compared_with: Some(path), carried_over: Some(carried_over), undone: Some(undone) } => {
+            Self {
+                compared_with: Some(paths),
+                unread_voters: Some(voters),
+                carried_over: Some(carried_over),
+                undone: Some(undone),
+            } => {
                 let kept = list("These changes stay in effect", carried_over);
                 let lost = list("Repeat these changes", undone);
-                format!("Compared with the old data in {path}.\n{kept}{lost}")
+                format!(
+                    "Compared with the old data in {}.\n{}{kept}{lost}",
+                    paths.join(" and "),
+                    unread(voters)
+                )
             }
             _ => {
                 let keyring = restored.keyring();
@@ -67,6 +80,17 @@ impl Comparison {
         };
         format!("A restore loses the grants, usage and new credentials after the backup.\n{details}")
     }
+}
+
+fn unread(voters: &[String]) -> String {
+    if voters.is_empty() {
+        return String::new();
+    }
+    format!(
+        "These voters may have later revocations: {}. If their data directories still exist, copy them here, \
+         and restore again.\n",
+        voters.join(", ")
+    )
 }
 
 fn list(heading: &str, changes: &[String]) -> String {
