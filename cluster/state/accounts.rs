@@ -22,6 +22,7 @@
 //! | `local_usage` | booking what was admitted without a quorum |
 //! | `keyed_reports` | booking a report to the quota service together with its idempotency key |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
+//! | `admission_terms` | booking a cost under the terms that admitted its request |
 //! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
@@ -32,6 +33,7 @@
 pub(crate) mod absences;
 pub(crate) mod account;
 mod adjustments;
+mod admission_terms;
 pub(crate) mod anchors;
 mod api_key_limits;
 mod balance;
@@ -93,6 +95,7 @@ use config::protocol::{Feature, ProtocolVersion};
 
 use self::absences::Absences;
 use self::account::{Account, Lease};
+pub use self::admission_terms::CostByTerms;
 pub(crate) use self::balance::{Balance, Position};
 pub use self::billing_terms::{EarlierTerms, Terms};
 use self::calendar::Calendar;
@@ -121,6 +124,7 @@ use self::pledges::Pledges;
 use self::quotas::{AccountQuota, Quotas};
 pub use self::receipts::AdjustmentId;
 use self::receipts::Receipts;
+pub(crate) use self::references::Amounts;
 use self::replay::Replay;
 use self::standing::Directory;
 use self::store::Store;
@@ -289,7 +293,6 @@ impl Accounts {
         }
 
         self.remove_abandoned_leases(quota, &mut account);
-        account.limit_earlier_leases();
         account
     }
 

@@ -44,6 +44,7 @@ pub(crate) mod quota;
 pub(crate) mod receipt;
 pub(crate) mod records;
 pub(crate) mod reference_parts;
+mod report_item;
 pub(crate) mod share_parts;
 pub(crate) mod snapshot;
 pub(crate) mod table_parts;

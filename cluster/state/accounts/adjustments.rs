@@ -41,6 +41,8 @@ impl Accounts {
         let is_before_billing = self.old_rules().before_billing();
         if is_reset && !is_before_billing {
             account.prepare_reset();
+        } else if self.keeps_grants() {
+            account.record_limits_before_switch(quota);
         }
 
         let amount = match adjustment.kind {

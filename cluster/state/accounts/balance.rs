@@ -12,6 +12,7 @@ use super::holders::HolderRecord;
 use super::ids::{AccountId, HolderId, Minute, PeriodId};
 use super::losses::is_forgiving;
 use super::quotas::AccountQuota;
+use super::references::Amounts;
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::times::{TTL, ns};
 
@@ -62,6 +63,11 @@ pub(crate) struct Position<'a> {
 }
 
 impl Position<'_> {
+    #[inline]
+    pub(crate) fn amounts(&self) -> Amounts {
+        Amounts { limit: self.balance.limit, included: self.included }
+    }
+
     /// Whether the ledger lets holders draw from the account now.
     pub(crate) fn has_draws(&self) -> bool {
         self.balance.draw > 0 && self.draw_period != PeriodId::ENDLESS

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use config::protocol::Feature;
 use serde::{Deserialize, Serialize};
 
+use super::admission_terms::CostByTerms;
 use super::ids::{AccountId, HolderId, Minute};
 use super::keyed_reports::KeyedReport;
 use super::label::Label;
@@ -59,7 +60,13 @@ impl AccountCommand {
 
     /// The protocol that a node must support in order to apply this command.
     pub fn protocol(&self) -> u16 {
-        if matches!(self, Self::KeyedReport(_)) { Feature::KeyedReports.since() } else { PROTOCOL_MIN }
+        if matches!(self, Self::KeyedReport(_)) {
+            Feature::KeyedReports.since()
+        } else if self.report_items().iter().any(|item| !item.by_terms.is_empty()) {
+            Feature::KeptGrants.since()
+        } else {
+            PROTOCOL_MIN
+        }
     }
 
     /// The only node that may send this command, if it belongs to one.
@@ -160,8 +167,9 @@ pub struct Report {
     pub is_last: bool,
 }
 
-/// One account in a report. Amounts are in the ledger's unit of the quota.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One account in a report. Amounts are in the ledger's unit of the quota. Its stored form is in
+/// `layouts::report_item`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportItem {
     pub account: AccountId,
     /// Present if the account may not exist yet.
@@ -173,6 +181,8 @@ pub struct ReportItem {
     pub lost: u64,
     /// The part of `used` and `overage` that belongs to each model.
     pub models: ModelUsage,
+    /// The same by the terms that admitted the requests.
+    pub by_terms: CostByTerms,
     /// The part of its lease that the holder retains: open reservations, and what it has available.
     pub retained: u64,
     /// What waiting requests lack in total.
@@ -204,6 +214,7 @@ impl ReportItem {
             overage: 0,
             lost: 0,
             models: ModelUsage::default(),
+            by_terms: CostByTerms::default(),
             retained: 0,
             needed: 0,
             needed_min: 0,
@@ -224,7 +235,9 @@ impl ReportItem {
     }
 
     fn is_within_limits(&self) -> bool {
-        self.label.as_ref().is_none_or(Label::is_within_limits) && self.models.is_within_limits()
+        self.label.as_ref().is_none_or(Label::is_within_limits)
+            && self.models.is_within_limits()
+            && self.by_terms.is_within_limits()
     }
 }
 

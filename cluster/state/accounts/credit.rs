@@ -92,16 +92,41 @@ impl Accounts {
         item: &ReportItem,
         secret: Option<SecretKey>,
     ) -> Option<Credit> {
-        let Some(mut credit) = self.credit_of(&quota.definition, item.account, &account.label, secret) else {
+        let mut credit = self.credit_of(&quota.definition, item.account, &account.label, secret);
+        let current = account.amounts();
+        let Some((rest, replaced)) = item.split_by_terms(current) else {
+            self.divide_cost(quota, account, item, credit.as_mut());
+            return credit;
+        };
+
+        // The losses come first, so that the replaced limits pay for them too.
+        self.divide_cost(quota, account, &rest, credit.as_mut());
+        for (amounts, part) in replaced {
+            account.switch_amounts(quota, amounts);
+            self.divide_cost(quota, account, &part, credit.as_mut());
+            account.switch_amounts(quota, current);
+        }
+        credit
+    }
+
+    /// Books an item under the account's present terms, and charges `credit` for what those do not pay.
+    fn divide_cost(
+        &self,
+        quota: &AccountQuota,
+        account: &mut Account,
+        item: &ReportItem,
+        credit: Option<&mut Credit>,
+    ) {
+        let Some(credit) = credit else {
             self.book(quota, account, item);
-            return None;
+            return;
         };
 
         let cost = item.cost();
         let paid = credit.pay(cost.saturating_sub(self.left_before_credit(quota, item.account, account)));
         if paid == 0 {
             self.book(quota, account, item);
-            return Some(credit);
+            return;
         }
 
         let own = cost - paid;
@@ -109,8 +134,7 @@ impl Accounts {
         let details = account.details_mut();
         details.paid_by_credit = details.paid_by_credit.saturating_add(paid);
 
-        credit.booking.models = item.models.beyond(own);
-        Some(credit)
+        credit.booking.models.add_all(&item.models.beyond(own));
     }
 
     /// How much more the account pays before its credit does. Leases do not reduce that: a pledge backs the

@@ -19,12 +19,10 @@ pub(crate) struct EarlierLimits {
     pub consumed: u64,
     /// The other usage: it was paid by grants, or was overage. A higher limit pays for it only while it lasts.
     pub beyond: u64,
-    /// How much more they pay of the leases from before the change, whose costs are not reported yet.
-    pub leased: u64,
 }
 
 impl EarlierLimits {
-    pub const NONE: Self = Self { used: 0, consumed: 0, beyond: 0, leased: 0 };
+    pub const NONE: Self = Self { used: 0, consumed: 0, beyond: 0 };
 }
 
 impl Details {
@@ -32,10 +30,6 @@ impl Details {
     #[inline]
     pub(super) fn bound_under(&self, limit: u64) -> u64 {
         limit.max(self.earlier_limits.consumed)
-    }
-
-    fn all_leases(&self) -> u64 {
-        self.leases.iter().fold(0, |sum, lease| sum.saturating_add(lease.amount))
     }
 }
 
@@ -60,39 +54,36 @@ impl Account {
         let since_reset = self.used.saturating_add(lost).saturating_sub(details.restored);
         let consumed = since_reset.saturating_sub(beyond).min(details.bound_under(self.limit));
 
-        let unused = self.included_or_limit().saturating_sub(used).min(self.limit.saturating_sub(consumed));
-        let leased = details.all_leases().min(unused).max(details.earlier_limits.leased);
-
         // A limit that pays for all of it needs no record, which is the case after most changes.
-        let is_redundant =
-            beyond == 0 && consumed.saturating_add(leased) <= new.included.unwrap_or(new.limit);
+        let is_redundant = beyond == 0 && consumed <= new.included.unwrap_or(new.limit);
         let record =
-            if is_redundant { EarlierLimits::NONE } else { EarlierLimits { used, consumed, beyond, leased } };
+            if is_redundant { EarlierLimits::NONE } else { EarlierLimits { used, consumed, beyond } };
         if record != details.earlier_limits {
             self.details_mut().earlier_limits = record;
         }
     }
 
-    /// Lets the earlier limits pay for a `cost` that is about to be billed, as far as they had leased it.
-    pub(super) fn pay_from_earlier_leases(&mut self, cost: u64) {
-        let paid = cost.min(self.details().earlier_limits.leased);
-        if paid == 0 {
+    /// Keeps a new grant from paying for usage that a downgrade before the protocol switch has left uncovered.
+    /// Such a downgrade recorded nothing, but the bill's earlier terms show what they had paid. It changes neither
+    /// the overage nor what is left.
+    pub(super) fn record_limits_before_switch(&mut self, quota: &AccountQuota) {
+        let details = self.details();
+        let since_reset = |amount: u64| amount.saturating_sub(details.restored);
+
+        let paid = details.earlier_terms.iter().map(|earlier| {
+            since_reset(earlier.billed).min(earlier.terms.included.unwrap_or(earlier.terms.limit))
+        });
+        let unpaid = self.used.saturating_sub(details.granted).saturating_sub(self.overage_since_reset());
+        let used = paid.max().unwrap_or(0).min(unpaid);
+        if used <= self.included_or_limit().max(details.earlier_limits.used) {
             return;
         }
 
-        let earlier = &mut self.details_mut().earlier_limits;
-        earlier.leased -= paid;
-        earlier.used += paid;
-        earlier.consumed += paid;
-    }
-
-    /// Must follow the return or the loss of a lease, and precede any new lease.
-    pub(super) fn limit_earlier_leases(&mut self) {
-        let details = self.details();
-        if details.earlier_limits.leased > 0 {
-            let leased = details.earlier_limits.leased.min(details.all_leases());
-            self.details_mut().earlier_limits.leased = leased;
-        }
+        let highest_limit = details.earlier_terms.iter().fold(0, |highest, it| it.terms.limit.max(highest));
+        let lost = details.settled_losses.counted(details.lost, &quota.definition);
+        let consumed = used.saturating_add(lost).min(highest_limit).max(details.earlier_limits.consumed);
+        let beyond = since_reset(self.used) - used;
+        self.details_mut().earlier_limits = EarlierLimits { used, consumed, beyond };
     }
 }
 

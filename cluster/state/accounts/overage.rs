@@ -32,7 +32,7 @@ impl Account {
     }
 
     /// An upgrade or a top-up reduces the overage, but a downgrade never turns earlier usage into overage.
-    fn overage_since_reset(&self) -> u64 {
+    pub(super) fn overage_since_reset(&self) -> u64 {
         let uncovered_when_booked = self.details().excess;
         let uncovered_now = self.used.saturating_sub(self.covered());
         uncovered_when_booked.min(uncovered_now)

@@ -45,6 +45,11 @@ impl Amounts {
         Some(Self { limit, included })
     }
 
+    #[inline]
+    pub(super) fn included_or_limit(self) -> u64 {
+        self.included.unwrap_or(self.limit)
+    }
+
     /// The effective amounts of a key. An API key's own limit may exceed the quota's default, but not what its
     /// tenant or the plan sets.
     pub(super) fn effective(default: Self, of_tenant: Option<Self>, of_api_key: Option<u64>) -> Self {

@@ -71,7 +71,6 @@ impl Accounts {
             item.queued_since()
         };
         account.set_lease(Lease { holder, amount: item.retained, waiting_since });
-        account.limit_earlier_leases();
 
         // A full table rejects a new account only if there is nothing to record. Admitted usage is always
         // booked, even beyond the table's capacity.
@@ -113,8 +112,6 @@ impl Accounts {
 
     /// Adds the item's usage, overage and losses to the account.
     pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
-        account.pay_from_earlier_leases(item.cost());
-
         if !self.old_rules().before_waivers()
             && let Some(waived) = item.waived()
         {

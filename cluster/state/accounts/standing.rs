@@ -11,6 +11,7 @@ use config::quota::{KeyPart, Quota};
 use world::bounds::SizeBound;
 
 use super::Accounts;
+use super::ids::Minute;
 use super::label::Label;
 use super::quotas::AccountQuota;
 use super::room::Room;
@@ -33,7 +34,9 @@ pub(crate) enum Standing {
 /// The places that name tenants. They are shared with the state, and are in its digest and snapshots already.
 #[derive(Clone)]
 pub(crate) struct Directory {
-    tenants: Arc<Tenants>,
+    pub(super) tenants: Arc<Tenants>,
+    /// When the first scheduled change of `tenants` is due. Each request reads it.
+    pub(super) first_scheduled: Option<Minute>,
     keyring: Arc<Keyring>,
     configuration: Arc<GatewayConfiguration>,
 }
@@ -174,6 +177,7 @@ impl State {
         }
         Some(Directory {
             tenants: Arc::clone(self.tenants()),
+            first_scheduled: self.tenants().scheduled_after(None).next().map(|slot| slot.at),
             keyring: Arc::clone(self.keyring()),
             configuration: Arc::clone(configuration),
         })

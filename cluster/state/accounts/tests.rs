@@ -1,5 +1,6 @@
 //! The replicated half alone, with reports that the tests build.
 
+mod admission_terms;
 mod anchors;
 mod bills;
 mod closed_periods;

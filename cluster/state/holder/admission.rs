@@ -132,6 +132,7 @@ impl Context<'_> {
             cell.open += 1;
             cell.last_request_at = self.now;
             ticket.account = position.id;
+            ticket.terms = self.accounts.admission_terms(position);
             // This keeps the cell from the fast path, which does not yield slots to other nodes.
             if position.is_slots && position.balance.is_constrained {
                 cell.constrained_since.get_or_insert(self.now);

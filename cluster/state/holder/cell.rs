@@ -6,9 +6,9 @@ use config::quota::Quota;
 use world::BootNs;
 
 use super::prefetch::Demand;
-use super::request::{Owner, Settlement};
+use super::request::{Owner, Settlement, Ticket};
 use super::waiters::WaiterId;
-use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, SettledLosses};
+use crate::accounts::{AccountId, CostByTerms, Label, Minute, ModelUsage, ReportItem, SettledLosses};
 
 /// How many waiting requests of one account are examined at once.
 pub(super) const WAITERS_EXAMINED_MAX: usize = 32;
@@ -34,6 +34,7 @@ pub(super) struct Unbooked {
     /// A part of `lost`.
     pub settled_losses: SettledLosses,
     pub models: ModelUsage,
+    pub by_terms: CostByTerms,
     /// Taken without a lease.
     pub drawn: u64,
 }
@@ -42,8 +43,14 @@ impl Unbooked {
     /// An item that reports these amounts, and returns the whole lease.
     pub fn to_item(&self, account: AccountId) -> ReportItem {
         let Self { used, overage, lost, .. } = *self;
-        let mut item =
-            ReportItem { used, overage, lost, models: self.models.clone(), ..ReportItem::empty(account) };
+        let mut item = ReportItem {
+            used,
+            overage,
+            lost,
+            models: self.models.clone(),
+            by_terms: self.by_terms.clone(),
+            ..ReportItem::empty(account)
+        };
         self.settled_losses.report_in(&mut item);
         item
     }
@@ -165,11 +172,16 @@ impl Cell {
         self.queued.values().next().copied()
     }
 
-    /// Ends one open ticket, and attributes its cost to its model.
-    pub fn close_ticket(&mut self, cost: Settlement<'_>) {
+    /// Ends one open ticket, and attributes its cost to its model and its terms.
+    pub fn close_ticket(&mut self, ticket: &Ticket, cost: Settlement<'_>) {
         self.open -= 1;
         if let Some(model) = cost.model {
             self.unreported.models.add(model, cost.used);
+        }
+        if let Some(terms) = ticket.terms
+            && cost.spent() > 0
+        {
+            self.unreported.by_terms.add(terms, cost.used);
         }
     }
 

@@ -143,6 +143,7 @@ impl Shard {
         let mut ticket = Ticket {
             account: position.id,
             status: loan.status(accounts, position),
+            terms: accounts.admission_terms(position),
             funding: Funding::Reserved,
             is_slot: position.is_slots,
             is_revocable: is_revocable(position, charge),
@@ -358,7 +359,7 @@ impl FastPath {
         }
 
         let cell = &mut *loan.cell;
-        cell.close_ticket(cost);
+        cell.close_ticket(&ticket, cost);
         settle_budget(cell, ticket.amount, cost);
         if !cell.unreported.is_empty() {
             let urgency = cell.usage_urgency();

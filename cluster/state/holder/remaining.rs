@@ -7,7 +7,20 @@ use crate::accounts::{Position, UNLIMITED};
 
 /// What the account has left after this node's unreported usage.
 pub(super) fn remaining(position: &Position<'_>, cell: Option<&Cell>) -> i128 {
-    position.balance.remaining - i128::from(cell.map_or(0, |cell| cell.consumed(position.quota)))
+    let balance = &position.balance;
+    let Some(cell) = cell else { return balance.remaining };
+
+    let left = balance.remaining - i128::from(cell.consumed(position.quota));
+    if balance.topped_up == 0 {
+        return left;
+    }
+
+    // What a higher limit has admitted before a downgrade does not spend the grants.
+    let earlier_costs = cell.unbooked().flat_map(|usage| usage.by_terms.before_downgrade(position.amounts()));
+    let Some(earlier) = earlier_costs.reduce(u64::saturating_add) else { return left };
+    let used = cell.unbooked().map(|usage| usage.used).fold(0, u64::saturating_add);
+    let unspent_grants = balance.remaining.min(balance.topped_up.into());
+    left.max(unspent_grants - i128::from(used.saturating_sub(earlier)))
 }
 
 /// The figures for response headers.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use config::ids::TenantId;
 use smallvec::SmallVec;
 
-use crate::accounts::{AccountId, Label, PeriodId};
+use crate::accounts::{AccountId, Amounts, Label, PeriodId};
 use crate::ids::{Key, LimitId};
 
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +113,8 @@ pub struct Ticket {
     pub(super) account: AccountId,
     pub(super) amount: u64,
     pub(super) status: Status,
+    /// See [`Accounts::admission_terms`](crate::accounts::Accounts::admission_terms).
+    pub(super) terms: Option<Amounts>,
     pub(super) overdraft: u64,
     pub(super) funding: Funding,
     pub(super) is_slot: bool,
@@ -141,6 +143,7 @@ impl Ticket {
             account: AccountId { key: charge.key, period: PeriodId::ENDLESS },
             amount: charge.amount,
             status: Status::UNKNOWN,
+            terms: None,
             overdraft: 0,
             funding: Funding::Uncounted,
             is_slot: false,

@@ -62,7 +62,7 @@ impl Holder {
     fn settle_in_cell(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {
         let id = ticket.account();
         let Some((cell, queue)) = self.cells.get_mut(id) else { return };
-        cell.close_ticket(cost);
+        cell.close_ticket(ticket, cost);
 
         // Each branch releases what the ticket holds, and finds out whether other nodes may be waiting for
         // it.

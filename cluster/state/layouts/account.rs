@@ -288,7 +288,6 @@ struct EarlierLimitsV1 {
     used: u64,
     consumed: u64,
     beyond: u64,
-    leased: u64,
 }
 
 #[derive(Serialize, Deserialize)]

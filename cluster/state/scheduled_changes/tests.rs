@@ -297,3 +297,16 @@ fn a_second_schedule_replaces_the_first_only_before_the_protocol_switch() {
         assert_eq!((set.plan.is_some(), set.billing_anchor.is_some()), (keeps_plan, true));
     }
 }
+
+#[test]
+fn a_tenant_in_the_backlog_reports_no_terms_of_its_previous_period() {
+    let mut cluster = Downgrades::new(PROTOCOL_MAX);
+    cluster.0.advance(FEBRUARY);
+
+    let names_terms = |plan| {
+        let accounts = cluster.0.accounts();
+        let key = cluster.0.key("q", cluster.on_plan(plan)[0].as_str());
+        accounts.admission_terms(&accounts.position(key).expect("the calendar is known")).is_some()
+    };
+    assert_eq!(["pro", "free"].map(names_terms), [false, true]);
+}

@@ -221,13 +221,6 @@ impl<'a> Analysis<'a> {
             self.add(Kind::NotBlocked, id, format!("{} overflows to any balance in {credit}", quota.name));
         }
 
-        // This cannot depend on the account's row, which lacks the usage in question.
-        let ends_soft_limit = old.included().is_some() && new.included().is_none();
-        let is_immediate = !matches!(self.write, WriteKind::Scheduled(_)) && !self.closes(quota);
-        if ends_soft_limit && is_immediate && period != PeriodKind::Never {
-            self.add(Kind::SoftLimitEnded, id, format!("{} becomes {new}", quota.name));
-        }
-
         // With a composite key, the tenant can have many accounts. `check_composite_keys` finds them.
         let key = context.key(id, quota);
         if quota.key != [KeyPart::Tenant] {

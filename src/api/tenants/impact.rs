@@ -28,7 +28,6 @@ pub enum TenantImpactKind {
     CreditReduced,
     OverageReduced,
     PrepaidOverageReduced,
-    SoftLimitEnded,
     BelowUsage,
     BelowCost,
     NotBlocked,
@@ -71,11 +70,6 @@ impl TenantImpactKind {
                 "reduces the billable overage of",
                 "A quota with `period: never` has no final usage row. To bill the overage in full, invoice \
                  the amount shown here.",
-            ),
-            Self::SoftLimitEnded => (
-                "ends a soft limit during the billing period of",
-                "Overage that nodes have not reported yet may not be billed. To bill it in full, make such a \
-                 change with `quorumgate tenant close-period` or `quorumgate tenant set --at period-end`.",
             ),
             Self::BelowUsage => (
                 "lowers a limit to or below the current usage of",

@@ -90,6 +90,7 @@ enum LocalDecision {
 }
 
 /// The result of reserving a phase's accounts from what this node holds.
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to each request")]
 enum AccountDecision {
     NoAccounts,
     Reserved(AccountReservation),

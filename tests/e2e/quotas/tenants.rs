@@ -350,22 +350,6 @@ fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
 }
 
 #[test]
-fn ending_a_soft_limit_during_its_period_warns_of_unreported_overage() {
-    let cluster = selling();
-    cluster.spend(1, "/many", &cluster.token("acme", &[]));
-    ok(&cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 2, up_to: 50}"]));
-
-    for command in ["close-period acme", "set acme --at period-end"] {
-        let output = tenant(&cluster, &format!("{command} --limit monthly=2 --dry-run"));
-        assert!(!output.contains("ends a soft limit"), "{output}");
-    }
-
-    let output = tenant(&cluster, "set acme --limit monthly=2");
-    assert_contains(&output, "ends a soft limit");
-    assert_contains(&output, "tenant close-period");
-}
-
-#[test]
 fn credit_pays_before_overage_unless_the_quota_has_the_other_order() {
     for (order, overage) in [("", "1"), ("overflow_after: overage", "3")] {
         let quotas = format!(

@@ -145,15 +145,16 @@ fn a_downgrade_after_a_reset_leaves_only_the_grant() {
 }
 
 #[test]
-fn the_old_limit_pays_for_its_losses_and_for_what_it_had_leased() {
+fn the_old_limit_pays_for_its_losses_and_for_what_it_had_admitted() {
     let mut ledger = topped_up("50");
     ledger.report(0, vec![ReportItem { lost: 4, ..ledger.item("acme", 0) }]);
     ledger.lease(8);
+    let open_request = ReportItem { lost: 2, ..ledger.admit(3) };
     ledger.set_limit("2");
     assert_eq!(ledger.remaining(), 5);
 
-    // The node spends 3 of its lease, and returns the rest.
-    ledger.spend("acme", 3);
+    // The node spends 5 of its lease, and returns the rest.
+    ledger.report(0, vec![open_request]);
     assert_eq!(ledger.remaining(), 5);
     ledger.spend("acme", 1);
     assert_eq!(ledger.remaining(), 4);
@@ -224,6 +225,25 @@ fn a_change_from_before_the_protocol_switch_keeps_its_effect() {
     ledger.configure(&MONTHLY.replace("10000", "1"), "");
     assert_eq!(ledger.remaining(), 200);
     ledger.through_snapshot();
+}
+
+#[test]
+fn a_downgrade_before_the_protocol_switch_takes_nothing_of_a_later_grant() {
+    for (new, overage) in [("400", 0), ("{included: 400, up_to: 9000}", 20)] {
+        let mut ledger = Ledger::with_protocol(11, 1, MONTHLY);
+        ledger.register(0);
+        ledger.spend("acme", 700);
+        ledger.grant("early", 100);
+        ledger.set_limit(new);
+        ledger.spend("acme", overage);
+        ledger.apply(&Command::SetProtocol(12));
+        assert_eq!(ledger.bill(), (700, overage));
+
+        ledger.grant("top-up", 500);
+        assert_eq!((ledger.bill(), ledger.left("top-up")), ((700 + overage, 0), Some(500 - overage)));
+        ledger.set_limit("1");
+        assert_eq!(ledger.remaining(), 500 - overage);
+    }
 }
 
 #[test]

@@ -82,3 +82,35 @@ fn only_the_first_rejection_with_a_remainder_is_reported() {
     }
     assert_eq!(entries[3], entries[5]);
 }
+
+#[test]
+fn overage_that_is_unreported_when_a_soft_limit_ends_is_billed() {
+    let mut rig = Rig::new(0, 3, "q: {key: tenant, limit: {included: 2, up_to: unlimited}, period: month}");
+    (0..30).for_each(|call| rig.call(call % 3, Call::new("acme", "q")));
+    rig.call(0, Call { lasts_ms: 5_000, ..Call::new("acme", "q") });
+
+    rig.ledger.configure("q: {key: tenant, limit: 2, period: month}", "");
+    rig.run(8_000);
+
+    let row = rig.ledger.row("q", "acme");
+    assert_eq!((rig.admitted(), row.used, row.overage), (31, 2, 29));
+}
+
+#[test]
+fn a_downgrade_leaves_the_whole_grant_although_usage_is_unreported() {
+    for limit in ["unlimited", "100000"] {
+        let mut rig = Rig::new(0, 3, &format!("q: {{key: tenant, limit: {limit}, period: month}}"));
+        rig.ledger.adjust("top-up", "q", "acme", AdjustmentKind::Grant(5)).expect("a new ID");
+        rig.run(1_000);
+        (0..30).for_each(|call| rig.call(call % 3, Call::new("acme", "q")));
+
+        rig.ledger.configure("q: {key: tenant, limit: 2, period: month}", "");
+        rig.publish(None);
+        rig.run(10);
+        send(&mut rig, 5, 20);
+        assert_eq!(rig.admitted(), 35, "{limit}");
+
+        send(&mut rig, 3, 20);
+        assert_eq!(rig.denied(RejectionReason::Exhausted), 3, "{limit}");
+    }
+}

@@ -268,7 +268,7 @@ impl Rig {
         self.ledger.commit(Some(CalendarChange::Advance(minute)), commands);
     }
 
-    fn publish(&mut self, view_until: Option<u64>) {
+    pub fn publish(&mut self, view_until: Option<u64>) {
         let accounts = Arc::clone(self.ledger.accounts());
         (0..self.nodes.len())
             .for_each(|node| self.send(node, || Event::Replicate(node, accounts.clone(), view_until)));

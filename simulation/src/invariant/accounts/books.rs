@@ -60,6 +60,20 @@ impl Entry<'_> {
             && crash.unreported.until < self.journaled
     }
 
+    /// Whether it ended before a change of terms, and so is booked under the terms before that change, however
+    /// late its node reports it.
+    pub fn precedes(&self, history: &History, change: TrueNs) -> bool {
+        let disruptions = &history.disruptions;
+        if !self.is_reported || self.may_be_local {
+            return false;
+        }
+
+        // Reports name no terms for what a node has admitted under the previous protocol.
+        let names_terms =
+            history.keeps_grants_from == 0 && disruptions.is_healthy(self.trace.sent, self.finished);
+        self.finished < if names_terms { change } else { disruptions.reported_until(change) }
+    }
+
     /// Allows for an admission without a quorum, by an old calendar or by the node's own clock.
     fn allow_local_admission(&mut self, history: &History) {
         let History { disruptions, calendar, .. } = history;

@@ -10,7 +10,7 @@ use config::quota::KeyPart;
 
 use super::account::Account;
 use super::bill_history::READ_WITHIN_NS;
-use super::books::{Books, Entry, Key, UNLIMITED};
+use super::books::{Books, Key, UNLIMITED};
 use super::disruptions::{Interval, NEVER};
 use super::rejections::rejected;
 use super::subscriptions::Subscription;
@@ -37,7 +37,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
 
 /// The most that the grants of an account have paid for the requests that were sent by `until`.
 ///
-/// Whatever was booked at some instant stays paid, up to the lowest limit until then. Any instant gives a bound,
+/// Whatever was spent by some instant stays paid, up to the lowest limit until then. Any instant gives a bound,
 /// and the best one is just before a change.
 fn spent_of_grants_max(account: &Account<'_>, until: TrueNs) -> u128 {
     let key = account.key;
@@ -46,10 +46,9 @@ fn spent_of_grants_max(account: &Account<'_>, until: TrueNs) -> u128 {
     let spent: u128 = sent().map(|entry| entry.booking.spent.max).sum();
 
     let paid_by_limit = |change: TrueNs| {
-        let reported = history.disruptions.reported_until(change);
-        let is_booked = |it: &&Entry<'_>| it.is_reported && !it.may_be_local && it.finished < reported;
-        let booked: u128 = sent().filter(is_booked).map(|entry| entry.booking.spent.max).sum();
-        booked.min(key.included(Interval { from: 0, until: change.saturating_sub(1) }).min)
+        let earlier = sent().filter(|entry| entry.precedes(history, change));
+        let spent: u128 = earlier.map(|entry| entry.booking.spent.max).sum();
+        spent.min(key.included(Interval { from: 0, until: change.saturating_sub(1) }).min)
     };
     let of_tenant = history.changes_of(key.tenant()).iter().map(|change| change.sent);
     let changes = of_tenant.chain(history.revisions().windows().map(|window| window.sent));

@@ -4,7 +4,8 @@
 //!   applies to the whole next period, and not before it. That row lists no other plan, even if the
 //!   cluster has applied the due changes in parts.
 //! * `overage`: under a soft limit or in shadow mode, overage is what exceeds the included amount and the
-//!   grants. A downgrade turns no earlier usage into overage. A hard limit has none.
+//!   grants. A downgrade turns no earlier usage into overage. A hard limit has none, but keeps that of a soft
+//!   limit before it, even if that was not reported yet.
 
 use api::usage::UsageRow;
 use config::amount::Amount;
@@ -12,6 +13,7 @@ use config::ids::PlanName;
 use config::quota::{KeyPart, LimitValue};
 
 use super::account::Account;
+use super::bill_history::READ_WITHIN_NS;
 use super::books::{Books, Key, UNLIMITED};
 use super::disruptions::{Interval, NEVER};
 use super::tenants::ChangeTrace;
@@ -186,23 +188,44 @@ fn expected_overage(account: &Account<'_>, at: TrueNs, row: &UsageRow, billed: u
     let terms = key.terms(Interval { from: account.began(), until: at }, account.lifetime());
     let allows_overage = |terms: &Terms<'_>| terms.included.is_some() || !key.is_enforced();
 
-    let mut expected = Bounds::default();
-    if terms.iter().all(allows_overage) {
-        // A void can follow usage that its grant has covered.
-        let granted =
-            key.parse(&row.granted) + account.grants().map(|grant| account.voided(grant).max).sum::<u128>();
-        expected.min = billed.saturating_sub(included(&terms).max + granted);
-    }
+    // A void can follow usage that its grant has covered.
+    let granted =
+        key.parse(&row.granted) + account.grants().map(|grant| account.voided(grant).max).sum::<u128>();
+    let may_be_overage =
+        if terms.iter().all(allows_overage) { billed } else { billed_under_soft_limits_min(account, at) };
+
+    let mut expected = Bounds { min: may_be_overage.saturating_sub(included(&terms).max + granted), max: 0 };
     if terms.iter().any(allows_overage) {
         expected.max = billed.saturating_sub(included(&terms).min.max(covered_min(account, row)));
     }
     expected
 }
 
+/// When the terms of a key may have changed.
+fn changes_of(key: &Key<'_>) -> Vec<TrueNs> {
+    let of_tenant = key.history.changes_of(key.tenant()).iter().map(|it| it.sent);
+    of_tenant.chain(key.history.revisions().windows().map(|it| it.sent)).collect()
+}
+
+/// The least that a row, which was read at `at`, has billed before its account first had a hard limit.
+fn billed_under_soft_limits_min(account: &Account<'_>, at: TrueNs) -> u128 {
+    let key = account.key;
+    let history = key.history;
+    let is_soft_until = |change: &TrueNs| {
+        let before = Interval { from: account.began(), until: change.saturating_sub(1) };
+        *change > before.from && key.terms(before, before).iter().all(|terms| terms.included.is_some())
+    };
+    let Some(change) = changes_of(key).into_iter().filter(is_soft_until).max() else { return 0 };
+
+    let reported = history.disruptions.reported_until(at.saturating_sub(READ_WITHIN_NS));
+    let earlier =
+        account.certain().filter(|entry| entry.finished < reported && entry.precedes(history, change));
+    earlier.map(|entry| entry.booking.used.min).sum()
+}
+
 /// An amount that cannot be overage: what the row's own terms cover, or what was booked within earlier terms.
 fn covered_min(account: &Account<'_>, row: &UsageRow) -> u128 {
     let key = account.key;
-    let history = key.history;
     // A reset keeps the overage before it.
     let has_reset = account.grants().any(|it| it.adjustment.grant.is_none());
     let now = if has_reset {
@@ -211,14 +234,9 @@ fn covered_min(account: &Account<'_>, row: &UsageRow) -> u128 {
         key.parse(row.included.as_ref().unwrap_or(&row.limit)) + key.parse(&row.granted)
     };
 
-    let changes = history
-        .changes_of(key.tenant())
-        .iter()
-        .map(|it| it.sent)
-        .chain(history.revisions().windows().map(|it| it.sent));
     let before = |change: TrueNs| {
         let included = key.included(Interval { from: account.began(), until: change.saturating_sub(1) });
         account.used_before(change).min(included.min)
     };
-    changes.map(before).fold(now, u128::max)
+    changes_of(key).into_iter().map(before).fold(now, u128::max)
 }

@@ -51,6 +51,27 @@ fn overage_is_what_exceeded_the_included_amount() {
 }
 
 #[test]
+fn overage_outlasts_its_soft_limit_even_if_it_was_not_reported_yet() {
+    let run = soft().serve(8_900, "calls", 3).change(9_000, "limit calls 2");
+    let bill =
+        |overage: u64| UsageRow { limit: "2".to_owned(), overage: overage.to_string(), ..calls(3 - overage) };
+    assert_eq!([0, 1].map(|overage| run.clone().audit([bill(overage)]).verdict()), ["overage", "ok"]);
+}
+
+#[test]
+fn a_downgrade_takes_no_grant_for_unreported_usage() {
+    let run = Run::replacing("limit: 3,", "limit: 4,")
+        .adjust(5_000, Some(5))
+        .serve(8_900, "calls", 3)
+        .change(9_000, "plan small");
+    let verdict = |remaining: u64| {
+        let row = UsageRow { granted: "5".to_owned(), remaining: remaining.to_string(), ..calls(3) };
+        run.clone().audit([on_small_plan(row)]).verdict()
+    };
+    assert_eq!([4, 5].map(verdict), ["paid-grants", "ok"]);
+}
+
+#[test]
 fn a_grant_may_pay_for_overage_but_a_reset_may_not() {
     let bill = |overage: u64, granted: u64| UsageRow {
         included: Some("2".to_owned()),
