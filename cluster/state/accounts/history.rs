@@ -186,11 +186,12 @@ impl Accounts {
         };
 
         let lacks_room = self.lacks_history_room(first.key, block.standing);
-        let evicted_until = if lacks_room { quota.schedule.retention.evicted_until } else { 0 };
+        let evicted_until = quota.schedule.retention.evicted_until;
 
         let mut kept = Vec::new();
         let mut reopened = Vec::new();
         let mut deleted_until = None;
+        let mut evicted_end = None;
         for row in block.rows() {
             let id = AccountId { period: row.period, ..first };
             let bounds = quota.bounds(id);
@@ -198,12 +199,14 @@ impl Accounts {
             let lacks_webhook = quota.definition.notify_final && !row.is_announced;
             let can_announce = lacks_webhook && self.store.pending_notice_count() < PENDING_NOTICES_MAX;
             let grace = if lacks_webhook { UNANNOUNCED_RETENTION } else { 0 };
-            let expired_until = quota.schedule.kept_after.saturating_sub(grace).max(evicted_until);
+            let expired_until = quota.schedule.kept_after.saturating_sub(grace);
 
             if can_announce || lacks_terms || !bounds.has_ended_by(self.settled_until()) {
                 reopened.push(row);
             } else if bounds.has_ended_by(expired_until) && !self.is_expiry_paused() {
                 deleted_until = deleted_until.max(bounds.end());
+            } else if lacks_room && bounds.has_ended_by(evicted_until) && !self.is_expiry_paused() {
+                evicted_end = evicted_end.max(bounds.end());
             } else {
                 kept.push(row);
             }
@@ -214,6 +217,10 @@ impl Accounts {
             oldest_spared.and_then(|row| quota.bounds(AccountId { period: row.period, ..first }).end());
 
         let standing = self.standing(quota, first.key, &block.label);
+        // This precedes the removal of the rows, which can end the shortage.
+        if let Some(end) = evicted_end {
+            self.record_eviction(first.key, end);
+        }
         if standing != block.standing || kept.len() != usize::from(block.row_count) {
             self.store.replace_block(first, standing, kept);
         }

@@ -4,7 +4,8 @@
 //! tenant record or an API key has extends the default. A history that outgrows its bound loses its oldest
 //! periods early, so that it never costs a key its current account.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::period::Cycle;
@@ -15,14 +16,17 @@ use super::Accounts;
 use super::account::Account;
 use super::change::AccountCommand;
 use super::ids::{AccountId, Minute};
-use super::quotas::AccountQuota;
+use super::quotas::{AccountQuota, Schedule};
 use super::standing::Standing;
 use crate::State;
 use crate::ids::{Key, LimitId};
 use crate::key::limit_id;
 
+/// Beyond this number of tenants in [`Retention::evicted_tenants`], an eviction is recorded for the whole quota.
+const EVICTED_TENANTS_MAX: usize = 1024;
+
 /// What a quota's definition does not say about its retention. It has its default before protocol 12.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// Whether a key has used a soft limit. That is never undone, because its invoice may still be open.
     pub(crate) has_soft_limits: bool,
@@ -30,6 +34,8 @@ pub struct Retention {
     pub(crate) evicted_until: Minute,
     /// The earliest end of a period that this pass has left to such an owner.
     pub(crate) oldest_spared: Option<Minute>,
+    /// By hash, the tenants that have lost rows because their own share was full, with the latest end of those rows.
+    pub(crate) evicted_tenants: Arc<BTreeMap<u64, Minute>>,
 }
 
 impl Accounts {
@@ -54,7 +60,40 @@ impl Accounts {
 
     /// Whether the history, or the share of the key's owner, is full.
     pub(super) fn lacks_history_room(&self, key: Key, standing: Standing) -> bool {
-        self.has_history_bound && !self.store.history_room().admits(key, standing)
+        self.has_history_bound && self.store.history_room().must_shrink(key, standing)
+    }
+
+    /// Records that a key has lost a row with this end early. If only its tenant's share is full, the exports of
+    /// other tenants stay complete.
+    pub(super) fn record_eviction(&mut self, key: Key, end: Minute) {
+        let room = self.store.history_room();
+        let is_history_full = room.used_within_shares() >= room.limit();
+
+        let Some(quota) = self.quotas.get_mut(key.limit) else { return };
+        let Schedule { kept_after, deleted_until, retention, .. } = &mut quota.schedule;
+        let tenants = Arc::make_mut(&mut retention.evicted_tenants);
+
+        // Periods that have expired anyway need no record by tenant.
+        if tenants.len() == EVICTED_TENANTS_MAX {
+            for (_, expired_end) in tenants.extract_if(.., |_, until| *until <= *kept_after) {
+                *deleted_until = expired_end.max(*deleted_until);
+            }
+        }
+
+        let has_room = tenants.len() < EVICTED_TENANTS_MAX || tenants.contains_key(&key.tenant);
+        let is_of_tenant = key.tenant != 0 && !is_history_full && has_room;
+        let until = if is_of_tenant { tenants.entry(key.tenant).or_default() } else { deleted_until };
+        *until = end.max(*until);
+    }
+
+    /// The latest end of the rows that the tenant with this hash, or else any tenant, has lost because its own share
+    /// was full. [`Accounts::expired_until`] covers all other deletions.
+    pub fn evicted_until(&self, quota: LimitId, tenant: Option<u64>) -> Option<Minute> {
+        let tenants = &self.quotas.get(quota)?.schedule.retention.evicted_tenants;
+        match tenant {
+            Some(tenant) => tenants.get(&tenant).copied(),
+            None => tenants.values().max().copied(),
+        }
     }
 
     /// Records that an owner without room still has a period with this end.
@@ -86,7 +125,7 @@ impl Accounts {
 
     pub(super) fn end_eviction(&mut self) {
         let evicting = self.quotas.iter().filter(|(_, quota)| {
-            let retention = quota.schedule.retention;
+            let retention = &quota.schedule.retention;
             retention.evicted_until > 0 || retention.oldest_spared.is_some()
         });
         for id in Vec::from_iter(evicting.map(|(id, _)| id)) {

@@ -101,6 +101,19 @@ impl Room {
         is_within_share(self.held_with(key).counted(), self.used, limit)
     }
 
+    /// `used` without what the largest owner holds beyond its share. Only that owner must make room for its excess.
+    pub fn used_within_shares(&self) -> u64 {
+        let Some((_, held)) = self.largest_owner() else { return self.used };
+        let others = self.used - held;
+        others + held.min(self.limit.saturating_sub(others) / 2)
+    }
+
+    /// Whether the owner of `key` must give up accounts.
+    pub fn must_shrink(&self, key: Key, standing: Standing) -> bool {
+        !self.admits(key, standing)
+            && !is_within_share(self.held_with(key).counted(), self.used_within_shares(), self.limit)
+    }
+
     /// Counts `accounts` more accounts of `key`, or fewer if the number is negative.
     pub fn count(&mut self, key: Key, standing: Standing, accounts: i64) {
         let changed = |count: u64| count.checked_add_signed(accounts).expect("a removed account was counted");

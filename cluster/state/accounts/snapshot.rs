@@ -121,7 +121,8 @@ impl Accounts {
         let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
         let definition = AccountsPartV1::Quota(id, json, (&quota.schedule).into());
         let history = AccountsPartV1::QuotaHistory(id, (&quota.schedule).into());
-        let retention = Some(quota.schedule.retention).filter(|retention| *retention != Retention::default());
+        let retention =
+            Some(quota.schedule.retention.clone()).filter(|retention| *retention != Retention::default());
         let retention = retention.map(|retention| AccountsPartV1::Retention(id, retention));
 
         let overrides = quota.overrides.iter().map(|(hash, tenant)| (*hash, tenant.into(), tenant.into()));

@@ -1,6 +1,9 @@
 //! The schedule of a calendar quota and the overrides of its tenants, in snapshots and in the digest. Each
 //! has a layout of protocol 4, and beside it one for the fields of protocol 6.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use config::ids::PlanName;
 use config::period::Cycle;
 use serde::{Deserialize, Serialize};
@@ -136,6 +139,7 @@ struct RetentionV1 {
     has_soft_limits: bool,
     evicted_until: Minute,
     oldest_spared: Option<Minute>,
+    evicted_tenants: Arc<BTreeMap<u64, Minute>>,
 }
 
 stored_as! {

@@ -26,9 +26,9 @@ pub(super) fn warnings(
     accounts: &Accounts,
     is_first_page: bool,
 ) -> Vec<String> {
-    let mut review = Review { selection, accounts, found: Obstacles::default() };
-    let visits_all = is_first_page && !matches!(selection.periods, Periods::Current | Periods::Never);
     let tenant = selection.tenant.as_ref().map(|tenant| hash_of(view, tenant));
+    let mut review = Review { selection, tenant, accounts, found: Obstacles::default() };
+    let visits_all = is_first_page && !matches!(selection.periods, Periods::Current | Periods::Never);
 
     for (&limit, quota) in &selection.quotas {
         let has_tenants = quota.key.contains(&KeyPart::Tenant);
@@ -89,6 +89,8 @@ struct Obstacles {
     unfinished: BTreeSet<LimitId>,
     /// Quotas with a selected period that has expired, each with its [`Accounts::expired_until`].
     expired: BTreeMap<LimitId, Minute>,
+    /// The same for [`Accounts::evicted_until`] of the selected tenants.
+    evicted: BTreeMap<LimitId, Minute>,
     /// Quotas in which the selected tenant has no `previous` period, because its current one was extended.
     extended: BTreeSet<LimitId>,
     /// The start of a gap that overlaps a selected period.
@@ -99,6 +101,8 @@ struct Obstacles {
 
 struct Review<'a> {
     selection: &'a Selection,
+    /// The hash of the selected tenant.
+    tenant: Option<u64>,
     accounts: &'a Accounts,
     found: Obstacles,
 }
@@ -192,6 +196,10 @@ impl Review<'_> {
             && end <= until
         {
             found.expired.insert(quota, until);
+        } else if let Some(until) = self.accounts.evicted_until(quota, self.tenant)
+            && end <= until
+        {
+            found.evicted.insert(quota, until);
         }
     }
 
@@ -222,6 +230,14 @@ impl Review<'_> {
             warnings.push(format!(
                 "Periods of quota {} that ended by {} have expired, so their rows may be deleted. Raise \
                  `keep_periods` to keep more.",
+                name(quota),
+                time_of(*until)
+            ));
+        }
+        for (quota, until) in &found.evicted {
+            warnings.push(format!(
+                "A selected tenant has filled its share of `usage_history`, so its rows of quota {} that ended \
+                 by {} may be deleted. The rows of other tenants are kept, and can be exported by tenant.",
                 name(quota),
                 time_of(*until)
             ));

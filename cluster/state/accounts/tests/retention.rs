@@ -88,6 +88,34 @@ fn a_tenant_that_fills_its_share_of_the_history_loses_only_its_own_rows() {
     }
 
     assert_eq!([rows_of(&ledger, "quiet"), rows_of(&ledger, "greedy")], [10, 4]);
+
+    // Only the exports that include `greedy` are incomplete.
+    let quota = ledger.key("q", "quiet").limit;
+    let evicted_until = |tenant: Option<&str>| {
+        ledger.accounts().evicted_until(quota, tenant.map(|tenant| tenant_hash(&SECRET, tenant)))
+    };
+    let end = Some(START + 6 * HOUR);
+    assert_eq!([Some("quiet"), Some("greedy"), None].map(evicted_until), [None, end, end]);
+    assert!(ledger.accounts().expired_until(quota).is_some_and(|until| until < START));
+}
+
+#[test]
+fn a_tenant_that_overruns_its_share_of_the_history_costs_others_no_row() {
+    let mut ledger = small(&hourly("keep_periods: 72").replace("key: tenant", "key: [tenant, client]"));
+    let usage = |ledger: &Ledger, tenant: &str, client: &str| {
+        let item = ledger.lease_request("q", tenant, Some((client, "issuer:idp")));
+        ReportItem { used: 1, needed: 0, needed_min: 0, ..item }
+    };
+
+    for hour in 1..=4 {
+        // The previous period is never evicted, and that of `greedy` alone fills the history.
+        let mut items = Vec::from_iter((0..13).map(|client| usage(&ledger, "greedy", &client.to_string())));
+        items.push(usage(&ledger, "quiet", "app"));
+        ledger.report(0, items);
+        ledger.begin_hour(hour);
+    }
+
+    assert_eq!([rows_of(&ledger, "quiet"), rows_of(&ledger, "greedy")], [4, 13]);
 }
 
 #[test]
