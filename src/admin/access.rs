@@ -15,6 +15,7 @@ pub mod dry_run;
 pub mod local_users;
 pub mod misplaced_secrets;
 pub mod provisioner;
+pub mod redaction;
 mod team;
 
 use axum::extract::FromRequestParts;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::monitoring::{Overview, OverviewQuery};
+use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::sse::{Event, Sse};
@@ -58,11 +59,25 @@ pub async fn live(
             }
 
             let sent = Some(urgent_state(&views.borrow_and_update()));
-            let event = Event::default().json_data(overview_for(&state, &principal, &query).await);
+            let event = event_for(&state, &principal, &query).await;
             Some((event, (state, views, sent, query, principal)))
         },
     );
     Sse::new(events)
+}
+
+/// A stream has no whole body that [`super::access::redaction`] could search.
+async fn event_for(
+    state: &AdminState,
+    principal: &Principal,
+    query: &OverviewQuery,
+) -> Result<Event, axum::Error> {
+    let overview = overview_for(state, principal, query).await;
+    let mut json = serde_json::to_string(&overview).map_err(axum::Error::new)?;
+    if principal.gets_redacted_configuration() {
+        json = secret_scan::redact(&state.replica.view().keyring, &json);
+    }
+    Ok(Event::default().data(json))
 }
 
 async fn overview_for(state: &AdminState, principal: &Principal, query: &OverviewQuery) -> Overview {

@@ -14,7 +14,7 @@ use config::node::HealthFile;
 use message::caller::Proxies;
 use world::{BoxFuture, Listener};
 
-use super::access::{authentication, controller};
+use super::access::{authentication, controller, redaction};
 use super::connection::Transport;
 use super::metrics::render_metrics;
 use super::rejection::AdminRejection;
@@ -78,7 +78,8 @@ fn router(admin: &Arc<AdminState>) -> Router {
         .layer(DefaultBodyLimit::disable())
         .layer(axum::middleware::from_fn(to_problem_details))
         .layer(axum::middleware::from_fn_with_state(admin.clone(), offload::reports))
-        // Outside `reports`, because it takes a slot of the same lane.
+        // Outside `reports`, because they take a slot of the same lane.
+        .layer(axum::middleware::from_fn_with_state(admin.clone(), redaction::redact_reads))
         .layer(axum::middleware::from_fn_with_state(admin.clone(), names::report))
         .layer(axum::middleware::map_request(search_query::restore))
         .with_state(admin.clone())

@@ -4,14 +4,11 @@
 use std::sync::Arc;
 
 use api::monitoring::{
-    PlanInfo, PlanList, RouteDetails, RouteList, RouteTraffic, RoutesQuery, TenantMatches, TenantSearchQuery,
-    TenantTraffic,
+    PlanInfo, PlanList, RouteDetails, RouteList, RoutesQuery, TenantMatches, TenantSearchQuery, TenantTraffic,
 };
-use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use state::keyring::Keyring;
 
 use super::AdminState;
 use super::access::Principal;
@@ -21,10 +18,7 @@ pub async fn routes(
     State(state): State<Arc<AdminState>>,
     Query(query): Query<RoutesQuery>,
 ) -> Json<RouteList> {
-    let mut list = state.monitor.routes(&query).await;
-    let view = state.replica.view();
-    list.routes.iter_mut().for_each(|route| redact_path(&view.keyring, route));
-    Json(list)
+    Json(state.monitor.routes(&query).await)
 }
 
 pub async fn route(
@@ -34,21 +28,7 @@ pub async fn route(
 ) -> Result<Json<RouteDetails>, AdminRejection> {
     let unknown = || AdminRejection::not_found(format!("Route {name:?} is not in the active configuration."));
     let hides_secrets = principal.gets_redacted_configuration();
-    let mut details = state.monitor.route(&name, hides_secrets).await.ok_or_else(unknown)?;
-
-    if hides_secrets {
-        let view = state.replica.view();
-        details.configuration = secret_scan::redact(&view.keyring, &details.configuration);
-        redact_path(&view.keyring, &mut details.traffic);
-    }
-    Ok(Json(details))
-}
-
-/// The path of a webhook's route may contain an API key.
-fn redact_path(keyring: &Keyring, route: &mut RouteTraffic) {
-    if let Some(path) = &mut route.path {
-        *path = secret_scan::redact(keyring, path);
-    }
+    Ok(Json(state.monitor.route(&name, hides_secrets).await.ok_or_else(unknown)?))
 }
 
 pub async fn plans(State(state): State<Arc<AdminState>>) -> Json<PlanList> {

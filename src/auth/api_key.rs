@@ -11,6 +11,7 @@ use state::keyring::{KeyHash, Keyring};
 use world::Rng;
 
 use super::identity::{Identity, Validity, Verified};
+use super::secret_scan::PresentedSecret;
 
 /// Lets users and secret scanners recognize a key.
 pub const PREFIX: &str = "qg_";
@@ -74,6 +75,7 @@ pub fn find(keyring: &Keyring, key: &str) -> Option<Verified> {
     let (found, expires) = keyring.find(&hash).filter(|(key, _)| key.operator().is_none())?;
     let identity = Identity {
         key: Some(hash),
+        imported_secret: PresentedSecret::if_imported(key),
         tenant: found.tenant.clone(),
         client: Some(found.name.as_str().into()),
         scopes: found.scopes.iter().map(|scope| scope.as_str().into()).collect(),

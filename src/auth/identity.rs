@@ -10,6 +10,7 @@ use world::UnixMs;
 use super::certificate::PeerCertificate;
 use super::error::AuthError;
 use super::quota_keys::QuotaKeyCache;
+use super::secret_scan::PresentedSecret;
 
 /// The client of a request, according to a verified token, API key or client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct Identity {
     pub token: Option<Box<TokenFacts>>,
     /// The hash of the API key. `None`: the credential is not an API key.
     pub key: Option<KeyHash>,
+    /// `None`: the credential is not an imported API key.
+    pub imported_secret: Option<PresentedSecret>,
     /// The SHA-256 of the client certificate to which the token is bound (RFC 8705). `None`: it is a bearer
     /// token.
     pub bound_to: Option<Box<[u8; 32]>>,

@@ -1,10 +1,12 @@
 //! Finds the secrets of API keys and operators in text, so that none is stored or shown. Pure.
 //!
 //! The [`redactor`] recognizes a generated secret by its form. An imported one has no form, so each long word
-//! of the text is looked up by its hash.
+//! of the text is looked up by its hash. The secret with which a request has authenticated needs no lookup.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::RangeInclusive;
 
 use config::redaction::REDACTED;
 pub use gateway_io::redactor::keys as generated;
@@ -16,9 +18,53 @@ use super::api_key::{self, PREFIX};
 
 /// A shorter imported secret may equal an ordinary word.
 pub const IMPORTED_BYTES_MIN: usize = 16;
-/// With the next constant, bounds the hashing that a client can cause with one part of its request.
+/// The lengths of the words that are looked up in any logged request.
+pub const LONG_WORD_BYTES: RangeInclusive<usize> = IMPORTED_BYTES_MIN..=512;
+/// Such words are frequent in paths, so they suit only a request that lacks a valid credential.
+pub const SHORT_WORD_BYTES: RangeInclusive<usize> = 6..=15;
+/// With the lengths, bounds the hashing that a client can cause with one part of its request.
 const REQUEST_LOOKUPS_MAX: usize = 32;
-const REQUEST_CANDIDATE_BYTES_MAX: usize = 512;
+
+/// The secret of an imported API key, as a client has presented it. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PresentedSecret(Box<str>);
+
+impl fmt::Debug for PresentedSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PresentedSecret(..)")
+    }
+}
+
+impl PresentedSecret {
+    /// `None` if the [`redactor`] recognizes the whole secret.
+    pub(crate) fn if_imported(secret: &str) -> Option<Self> {
+        if generated(secret).next() == Some(secret) { None } else { Some(Self(secret.into())) }
+    }
+
+    /// `text` with `mask` in place of the secret, at any position. A path segment or a parameter that has it
+    /// percent-encoded is masked whole.
+    pub fn redact<'t>(&self, mut text: Cow<'t, str>, mask: &str) -> Cow<'t, str> {
+        const SEPARATORS: [char; 4] = ['/', '?', '&', ' '];
+        let secret = &*self.0;
+        let is_encoded_in =
+            |part: &str| part.contains('%') && percent_decode_str(part).decode_utf8_lossy().contains(secret);
+
+        if text.contains(secret) {
+            text = text.replace(secret, mask).into();
+        }
+        if !is_encoded_in(&text) {
+            return text;
+        }
+
+        let mut redacted = String::new();
+        for part in text.split_inclusive(SEPARATORS) {
+            let word = part.trim_end_matches(SEPARATORS);
+            redacted += if is_encoded_in(word) { mask } else { word };
+            redacted += &part[word.len()..];
+        }
+        redacted.into()
+    }
+}
 
 /// Whether `value` may be a generated secret with a typing error or a line break. An ID such as `qg_order-17` is none.
 pub fn resembles_generated(value: &str) -> bool {
@@ -39,8 +85,13 @@ pub fn find<'t>(keyring: &Keyring, text: &'t str) -> BTreeSet<&'t str> {
 /// A secret may contain any punctuation, so a word is split in several ways.
 fn candidates(word: &str) -> BTreeSet<&str> {
     let quoted = word.split(|char| "\"',;:&?[]{}()\\".contains(char));
+    let segments = quoted.clone().chain(word.split('"')).flat_map(|part| part.split('/'));
+    // In JSON, the second line of a string begins with `\n`.
+    let lines = word.split('\\').skip(1).filter_map(|part| part.strip_prefix(['n', 'r', 't']));
+    let lines = lines.flat_map(|line| line.split('"').take(1).chain(line.split(is_punctuation).take(1)));
     let plain = word.split(is_punctuation);
-    let parts = std::iter::once(word).chain(quoted).chain(plain);
+    let parts = std::iter::once(word).chain(quoted).chain(segments).chain(lines).chain(plain);
+    let parts = parts.filter(|part| part.len() >= IMPORTED_BYTES_MIN);
     let parts = parts.flat_map(|part| (1..=8).filter_map(move |n| part.splitn(n, ['-', '_']).last()));
     let with_values = parts.flat_map(|part| [part, part.split_once('=').map_or("", |(_, value)| value)]);
     with_values.filter(|part| part.len() >= IMPORTED_BYTES_MIN).collect()
@@ -77,13 +128,19 @@ pub fn redact(keyring: &Keyring, text: &str) -> String {
     redactor::redact(&text, REDACTED).into_owned()
 }
 
-/// A part of a client's request, such as its path, with `mask` in place of each word that `is_secret` accepts.
+/// A part of a client's request, such as its path, with `mask` in place of each word that has one of the
+/// `lengths`, and that `is_secret` accepts.
 ///
 /// Unlike [`find`], this runs for logged requests. `/v1/orders/17` needs no lookup, a UUID in the path needs
 /// one, and only a secret causes an allocation.
-pub fn redact_imported<'t>(text: Cow<'t, str>, mask: &str, is_secret: &dyn Fn(&str) -> bool) -> Cow<'t, str> {
+pub fn redact_imported<'t>(
+    text: Cow<'t, str>,
+    mask: &str,
+    lengths: &RangeInclusive<usize>,
+    is_secret: &dyn Fn(&str) -> bool,
+) -> Cow<'t, str> {
     let mut redacted: Option<String> = None;
-    for candidate in request_candidates(&text).take(REQUEST_LOOKUPS_MAX) {
+    for candidate in request_candidates(&text, lengths).take(REQUEST_LOOKUPS_MAX) {
         if is_secret(&percent_decode_str(candidate).decode_utf8_lossy()) {
             redacted = Some(redacted.as_deref().unwrap_or(&text).replace(candidate, mask));
         }
@@ -92,8 +149,9 @@ pub fn redact_imported<'t>(text: Cow<'t, str>, mask: &str, is_secret: &dyn Fn(&s
 }
 
 /// The path segments, the words in them, and the parameter values that have punctuation, as Base64 does.
-fn request_candidates(text: &str) -> impl Iterator<Item = &str> {
-    let is_long = |part: &&str| part.len() >= IMPORTED_BYTES_MIN;
+fn request_candidates<'t>(text: &'t str, lengths: &RangeInclusive<usize>) -> impl Iterator<Item = &'t str> {
+    let bytes_min = *lengths.start();
+    let is_long = move |part: &&str| part.len() >= bytes_min;
     let is_separator = |char| matches!(char, ' ' | '?' | '&' | ';' | '#' | ',' | '"' | '(' | ')');
 
     let candidates = text.split(is_separator).filter(is_long).flat_map(move |field| {
@@ -104,7 +162,11 @@ fn request_candidates(text: &str) -> impl Iterator<Item = &str> {
         });
         value.filter(|value| value.contains(is_punctuation)).into_iter().chain(segments)
     });
-    candidates.filter(|part| (IMPORTED_BYTES_MIN..=REQUEST_CANDIDATE_BYTES_MAX).contains(&part.len()))
+
+    // Masking an ordinary word would reveal that it is a secret.
+    let is_word =
+        |part: &str| part.len() < IMPORTED_BYTES_MIN && part.bytes().all(|byte| byte.is_ascii_alphabetic());
+    candidates.filter(move |part| lengths.contains(&part.len()) && !is_word(part))
 }
 
 #[cfg(test)]
@@ -125,10 +187,30 @@ mod tests {
         ] {
             for pattern in patterns {
                 let text = pattern.replace('@', written);
-                let redacted = redact_imported(text.into(), "*", &|candidate| candidate == secret);
+                let redacted =
+                    redact_imported(text.into(), "*", &LONG_WORD_BYTES, &|candidate| candidate == secret);
                 assert_eq!(redacted, pattern.replace('@', "*"), "{written}");
             }
         }
+    }
+
+    #[test]
+    fn a_presented_secret_is_masked_at_any_length_and_position() {
+        for (secret, text, expected) in [
+            ("k3y", "/botk3y/k3ys?a=k3y", "/bot*/*s?a=*"),
+            ("a/b+c", "/x/a/b+c/pre-a%2Fb%2Bc/y%20z", "/x/*/*/y%20z"),
+            ("k3y", "/orders/a%20b", "/orders/a%20b"),
+        ] {
+            let secret = PresentedSecret::if_imported(secret).expect("it has no known form");
+            assert_eq!(secret.redact(text.into(), "*"), expected);
+        }
+        assert_eq!(PresentedSecret::if_imported(&format!("qg_{}", "a2".repeat(20))), None);
+    }
+
+    #[test]
+    fn a_short_word_is_masked_unless_it_has_only_letters() {
+        let redacted = redact_imported("/orders/abc123/my-key/17".into(), "*", &SHORT_WORD_BYTES, &|_| true);
+        assert_eq!(redacted, "/orders/*/*/17");
     }
 
     #[test]
@@ -147,7 +229,7 @@ mod tests {
                 false
             };
 
-            let redacted = redact_imported(text.as_str().into(), "*", &count);
+            let redacted = redact_imported(text.as_str().into(), "*", &LONG_WORD_BYTES, &count);
 
             assert!(matches!(redacted, Cow::Borrowed(_)));
             assert_eq!(lookups.get(), expected, "{text:.80}");

@@ -738,7 +738,9 @@ fn generated_and_imported_secrets_are_redacted_and_other_text_is_not() {
     let generated = format!("qg_{}", "a2".repeat(20));
 
     for secret in [&*generated, "qg_imported-0123456789"] {
-        for pattern in ["@", "token=@ #1", "/v1/keys/@/rotate", "scopes=[\"a\",\"@\"]", "It was @."] {
+        for pattern in
+            ["@", "token=@ #1", "/v1/keys/@/rotate", "scopes=[\"a\",\"@\"]", "It was @.", r#"{"a":"b\n@"}"#]
+        {
             let redacted = secret_scan::redact(&keyring, &pattern.replace('@', secret));
             assert_eq!(redacted, pattern.replace('@', "(redacted)"));
         }

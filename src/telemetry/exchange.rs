@@ -424,7 +424,27 @@ impl Exchange {
     /// For text that the client has chosen, when it is written to a log or a record. An imported key has no
     /// form by which [`gateway_io::redactor`] could recognize it.
     pub(crate) fn without_imported_keys<'t>(&self, text: impl Into<Cow<'t, str>>) -> Cow<'t, str> {
-        secret_scan::redact_imported(text.into(), REDACTED, &*self.observers.is_key_secret)
+        let mut text = text.into();
+        // The cluster has never had an API key.
+        if self.observers.keyring_changed_at.load(Ordering::Acquire) == 0 {
+            return text;
+        }
+
+        // A short secret may be part of a long one, so the long ones come first.
+        let is_secret = &*self.observers.is_key_secret;
+        text = secret_scan::redact_imported(text, REDACTED, &secret_scan::LONG_WORD_BYTES, is_secret);
+
+        match &self.identity {
+            Some(identity) => match &identity.imported_secret {
+                Some(secret) => secret.redact(text, REDACTED),
+                None => text,
+            },
+            // The client may have put its key into the URL instead of a header.
+            None if self.rejection.is_some() && matches!(self.status, 401 | 403 | 404) => {
+                secret_scan::redact_imported(text, REDACTED, &secret_scan::SHORT_WORD_BYTES, is_secret)
+            }
+            None => text,
+        }
     }
 
     /// Whose share of a shared resource the request counts against. `None`: it matched no route.

@@ -209,6 +209,7 @@ impl Policy {
             is_basic_user: false,
             token: Some(Box::new(token)),
             key: None,
+            imported_secret: None,
             certificate_issued: None,
             bound_to: claims.get("cnf").map(bound_thumbprint).transpose()?,
             tenant,

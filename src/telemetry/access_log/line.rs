@@ -355,7 +355,7 @@ mod tests {
             traces: None,
             is_credential_valid: Box::new(|_| true),
             is_key_secret: Box::new(|text| text == IMPORTED),
-            keyring_changed_at: Arc::default(),
+            keyring_changed_at: Arc::new(1.into()),
             drain_deadline: Default::default(),
         });
         let caller = Arc::new(Caller::plain("192.0.2.1:50000".parse().expect("an address")));

@@ -82,6 +82,55 @@ routes:
 }
 
 #[test]
+fn no_read_shows_a_viewer_or_billing_a_secret_that_a_configuration_has_stored() {
+    // given a secret that is imported after a revision has stored it, and an owner's token in a contract
+    const IMPORTED: &str = "sk_live_0123456789abcdefghij";
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let https = enable_remote_admin(&mut cluster, "", "");
+    let add = |role: &str| ok(&cluster.run(&["operator", "add", role, "--role", role]));
+    let owner = add("owner");
+    let contract = format!(
+        "{{openapi: 3.1.0, info: {{title: a, version: '1', description: \"Try\\n{IMPORTED} or {owner}\"}}, \
+         paths: {{/a: {{get: {{operationId: a}}}}}}}}"
+    );
+    std::fs::write(cluster.folder.path().join("shop.yaml"), contract).expect("written");
+    cluster.activate(&format!(
+        "upstreams: {{shop: {{endpoints: '127.0.0.1:1'}}}}
+contracts: {{shop: {{file: shop.yaml}}}}
+routes:
+  - {{name: a, match: {{path: /a}}, upstream: shop, access: public, contract: {{name: shop, mode: report}}}}
+  - {{name: shop, match: {{path: /hook/{IMPORTED}}}, respond: {{status: 200, body: \"a\\n{IMPORTED}\"}}, access: public}}"
+    ));
+    let admin = cluster.nodes[0].admin;
+    let rollback = format!("/v1/config/rollback?revision=1&message={IMPORTED}");
+    assert_eq!(request(admin, "POST", &rollback, &[], "").expect("it runs").status, 200);
+    assert_eq!(
+        request(admin, "POST", "/v1/config/rollback?revision=2", &[], "").expect("it runs").status,
+        200
+    );
+    let import = serde_json::json!({"name": "old", "key": IMPORTED}).to_string();
+    assert_eq!(request(admin, "POST", "/v1/keys", &[], &import).expect("it runs").status, 200);
+
+    // when each role calls every read of the API
+    let document = cluster.admin(0, "/v1/openapi.json").json();
+    let paths = document["paths"].as_object().expect("paths");
+    let reads = paths.iter().filter(|(_, operations)| operations["get"].is_object());
+    let reads = Vec::from_iter(reads.map(|(path, _)| path.replace("{name}", "shop").replace(['{', '}'], "")));
+    for (role, is_visible) in [("viewer", false), ("billing", false), ("operator", true)] {
+        let output = Command::new("curl")
+            .args(["--silent", "--cacert", "pki/ca.pem", "--noproxy", "*", "--oauth2-bearer", &add(role)])
+            .args(reads.iter().map(|path| format!("https://localhost:{https}{path}")))
+            .current_dir(cluster.folder.path())
+            .output();
+        let shown = ok(&output.expect("curl is installed"));
+
+        // then only the role that can apply a configuration finds a secret
+        assert!(shown.contains("\"operationId\":\"a\"") && shown.contains("/hook/"), "{shown}");
+        assert_eq!([IMPORTED, owner.as_str()].map(|it| shown.contains(it)), [is_visible; 2], "{role}");
+    }
+}
+
+#[test]
 fn another_origin_cannot_make_a_change_through_a_proxy_that_adds_the_token() {
     // given such a proxy: a route to the remote admin listener
     let mut cluster = Cluster::start(1, GATEWAY);

@@ -168,6 +168,31 @@ fn an_imported_secret_in_a_path_reaches_no_log_or_trace() {
 }
 
 #[test]
+fn a_short_imported_secret_in_a_path_reaches_no_log() {
+    // given a key as short as those of another gateway
+    const SHORT: &str = "zq-key1";
+    let cluster = Cluster::start_with(1, GATEWAY, "access_log: {file: access.log}\n");
+    let import = json!({"name": "old", "key": SHORT, "scopes": ["orders"], "migrate": true}).to_string();
+    assert_eq!(
+        request(cluster.nodes[0].admin, "POST", "/v1/keys", &[], &import).expect("it runs").status,
+        200
+    );
+
+    // when it is joined to other characters of its client's path, or is in the path instead of a header
+    assert_eq!(until_decided(|| cluster.get(0, &format!("/orders/bot{SHORT}x/7"), Some(SHORT))).status, 200);
+    assert_eq!(cluster.get(0, &format!("/orders/{SHORT}/8"), None).status, 401);
+
+    // then
+    let access_log = || fs::read_to_string(cluster.folder.path().join("access.log")).unwrap_or_default();
+    wait_until("both are logged", || {
+        ["/orders/bot...x/7", "/orders/.../8"].iter().all(|path| access_log().contains(path))
+    });
+    for records in [access_log(), cluster.admin(0, "/v1/requests").body] {
+        assert!(!records.contains(SHORT), "{records}");
+    }
+}
+
+#[test]
 fn a_configuration_stores_no_new_secret_of_the_cluster() {
     // given a secret that was imported after a revision had stored it
     let cluster = Cluster::start(1, GATEWAY);
