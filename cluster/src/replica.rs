@@ -25,6 +25,7 @@
 
 mod account_rpc;
 mod accounts;
+mod approval_rpc;
 mod calendar;
 mod change;
 mod clock_handover;
@@ -56,6 +57,7 @@ use config::ids::{IssuerName, NodeName};
 use config::node::NodeFile;
 use parking_lot::Mutex;
 use state::accounts::Accounts;
+use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
@@ -640,6 +642,22 @@ impl Replica {
         pace: ReportPace,
     ) -> impl Future<Output = Result<(), LeaseError>> + Send + 'static {
         self.send(move |reply| Request::Draws(report, pace, reply))
+    }
+
+    /// Requests tokens that the leader approves without a log entry. Has no timeout of its own.
+    ///
+    /// # Errors
+    /// [`LeaseError`]. The leader may have approved the tokens.
+    pub fn request_approval(
+        &self,
+        request: ApprovalRequest,
+    ) -> impl Future<Output = Result<ApprovalReply, LeaseError>> + Send + 'static {
+        self.send(move |reply| Request::Approve(request, reply))
+    }
+
+    /// Notifies the leader that this node will never spend an approval. The message may be lost.
+    pub fn cancel_approval(&self, session: SessionId, id: ApprovalId) {
+        let _ = self.requests.try_send(Request::CancelApproval(session, id));
     }
 
     fn send<T: Send + 'static>(

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use config::ids::ContractName;
+use config::protocol::Feature;
 
 use super::accounts::{AccountCommand, AccountOutcome, AccountsChange, CalendarChange};
+use super::approvals::ApprovalsChange;
 use super::draws::DrawsChange;
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
@@ -137,6 +139,7 @@ pub struct Stamped {
     /// Reports and grants.
     pub batches: Vec<Batch>,
     pub draws: DrawsChange,
+    pub approvals: ApprovalsChange,
 }
 
 impl Stamped {
@@ -158,7 +161,8 @@ impl Stamped {
 
     fn protocol(&self) -> u16 {
         let commands = self.accounts.iter().flat_map(|change| &change.commands);
-        commands.map(AccountCommand::protocol).fold(PROTOCOL_MIN, u16::max)
+        let of_approvals = if self.approvals.is_empty() { PROTOCOL_MIN } else { Feature::Approvals.since() };
+        commands.map(AccountCommand::protocol).fold(of_approvals, u16::max)
     }
 
     pub fn has_shares(&self) -> bool {
@@ -268,6 +272,8 @@ pub struct StampedOutcome {
     pub sessions: Vec<SessionId>,
     /// One per batch.
     pub batches: Vec<BatchOutcome>,
+    /// The limit table of the handover that the entry began.
+    pub handover: Option<Revision>,
 }
 
 /// Why a configuration change was rejected.

@@ -5,12 +5,15 @@
 //! next_close                 ->  Now, At(instant) or Idle          pipelined and paced
 //! close                      ->  entry to propose, replies, pushes
 //! applied / failed / end     ->  replies, pushes
+//! approve                    ->  a reply, without an entry
 //! ```
 //!
-//! A [`Lender`] serves one term. Its memory may be lost at any time without harm, because the ledger
-//! ([`crate`]) alone makes quotas exact. It performs no I/O and has no clock of its own.
+//! A [`Lender`] serves one term. Its memory may be lost at any time without harm: the ledger ([`crate`])
+//! makes quotas exact, and the next lender takes over the approvals with a handover. It performs no I/O and has
+//! no clock of its own.
 
 mod accounts;
+pub(crate) mod approvals;
 mod batches;
 mod decide;
 mod demand;
@@ -27,6 +30,7 @@ use world::MonoNs;
 
 use self::accounts::AccountQueue;
 pub use self::accounts::AccountRequest;
+use self::approvals::Approvals;
 use self::batches::{BatchQueue, QueuedBatch};
 use self::demand::Demands;
 use self::draw_reports::ReportQueue;
@@ -35,6 +39,7 @@ use self::pace::EntryPace;
 use self::pending::PendingEntry;
 pub use self::sizing::{fills_fast, is_prefetched, is_scarce};
 use crate::accounts::{AccountOutcome, Minute};
+use crate::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use crate::clock::ClusterClock;
 use crate::command::{ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::draws::{DrawReport, ReportPace};
@@ -111,6 +116,7 @@ pub struct Lender {
     tenants: VecDeque<(Ticket, TenantsChange)>,
     accounts: AccountQueue,
     reports: ReportQueue,
+    approvals: Approvals,
     /// The latest [`Lender::close`] took a change of the configuration or of tenants, so queued batches go
     /// before the next tenant change.
     took_change: bool,
@@ -145,6 +151,7 @@ impl Lender {
             tenants: VecDeque::new(),
             accounts: AccountQueue::default(),
             reports: ReportQueue::default(),
+            approvals: Approvals::default(),
             took_change: false,
             pending: VecDeque::new(),
             demands: Demands::default(),
@@ -191,12 +198,10 @@ impl Lender {
         state: &State,
         clock: &ClusterClock,
         from: RaftId,
-        (report, pace): (DrawReport, ReportPace),
+        (mut report, pace): (DrawReport, ReportPace),
         now: MonoNs,
     ) -> Result<(), LeaseError> {
-        if state.sessions().get(report.session).is_none_or(|session| session.node != from) {
-            return Err(LeaseError::UnknownSession);
-        }
+        check_session(state, report.session, from)?;
         if report.draws.len() > DrawReport::ITEMS_MAX {
             return Err(LeaseError::Overloaded);
         }
@@ -204,11 +209,36 @@ impl Lender {
         // A node resends a report until its own replica has applied it, which may be later than here.
         let is_new = report.seq > state.ledger().permits().last_report(report.session);
         if is_new {
+            self.approvals.on_report(state.ledger(), &mut report);
             // The reports of all nodes become due at the same instant, and so share one entry.
             let wait = clock.read(now).until_multiple_of(pace.interval());
             self.reports.push(from, report, MonoNs(now.0 + ns(wait)));
         }
         Ok(())
+    }
+
+    /// Decides on a request for an approval at once. `state` must be the newest that this node has applied.
+    ///
+    /// # Errors
+    /// The session is not that of the member `from`.
+    pub fn approve(
+        &mut self,
+        state: &State,
+        clock: &ClusterClock,
+        from: RaftId,
+        request: ApprovalRequest,
+        now: MonoNs,
+    ) -> Result<ApprovalReply, LeaseError> {
+        check_session(state, request.session, from)?;
+        let is_being_granted = |key| self.pending.iter().any(|entry| entry.granted_keys.contains(&key));
+        Ok(self.approvals.decide(state.ledger(), clock.read(now), request, is_being_granted))
+    }
+
+    /// Frees the tokens of an approval that the member `from` will never spend. Its next report does that too.
+    pub fn cancel_approval(&mut self, state: &State, from: RaftId, session: SessionId, id: ApprovalId) {
+        if check_session(state, session, from).is_ok() {
+            self.approvals.cancel(session, id);
+        }
     }
 
     /// Queues a session registration, which gets its reply after commit. Replies immediately if the queue is
@@ -333,6 +363,9 @@ impl Lender {
     pub fn applied(&mut self, outcome: &StampedOutcome, state: &State) -> LenderOutput {
         let pending = self.pending.pop_front().expect("only an entry in flight can be applied");
         self.batches.unblock();
+        if let Some(table) = outcome.handover {
+            self.approvals.on_handover_begun(table);
+        }
 
         let is_reconfigured = matches!(outcome.document, Some(Ok(_)));
         let pushes = if is_reconfigured { limit_change_pushes(state) } else { Vec::new() };
@@ -343,6 +376,7 @@ impl Lender {
     /// the term is about to finish.
     pub fn failed(&mut self) -> Vec<TicketReply> {
         self.batches.unblock();
+        self.approvals.on_entry_lost();
         self.pending.pop_front().map_or_default(PendingEntry::lost)
     }
 
@@ -367,6 +401,13 @@ impl Lender {
         replies.extend(self.accounts.end());
         replies
     }
+}
+
+fn check_session(state: &State, session: SessionId, from: RaftId) -> Result<(), LeaseError> {
+    if state.sessions().get(session).is_none_or(|session| session.node != from) {
+        return Err(LeaseError::UnknownSession);
+    }
+    Ok(())
 }
 
 /// A `Push::Changed` for each changed quota, to every node with a session.

@@ -8,6 +8,7 @@
 //! | `batches` | applies the lease requests of a log entry |
 //! | [`limits`], `references`, `tables` | effective limits, how they find a tenant's plan, and their history |
 //! | [`draws`], [`draw_permits`] | tokens that a node spends first and reports afterwards, and the sessions that may do so |
+//! | [`approvals`] | tokens that the leader lets a node spend without a log entry |
 //! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
 //! | `limit_change`, `removed_quotas` | what a changed or removed limit does to a bucket |
 //! | `default_buckets` | the starting level of a new key |
@@ -23,6 +24,7 @@
 //! Calendar quotas and concurrency limits are in [`crate::accounts`]. A node settles the late costs of a rate
 //! limit within its lease, so the ledger sees only ordinary reports (docs/internals/late-costs.md).
 
+pub mod approvals;
 mod batches;
 pub(crate) mod bucket;
 pub(super) mod bucket_counts;
@@ -49,11 +51,13 @@ use std::sync::Arc;
 
 use config::quota::Limit;
 
+use self::approvals::Handover;
 use self::bucket::{Bucket, Tally};
 use self::bucket_counts::{BUCKETS_MAX, BucketCounts};
 use self::client_keys::ClientKeys;
 use self::default_buckets::DefaultBuckets;
 use self::draw_permits::DrawPermits;
+use self::limit_change::ChangeRule;
 use self::limits::{Class, EffectiveLimits};
 use self::pages::{PAGES, Pages};
 use self::rate_shares::ShareGroups;
@@ -85,6 +89,9 @@ pub struct Ledger {
     pub(super) permits: DrawPermits,
     /// The number of the newest constraint, or 0.
     pub(super) last_constraint: u64,
+    /// How many of the newest constraints were set ahead of need.
+    pub(super) early_constraints: u64,
+    pub(super) handover: Option<Handover>,
     pub(super) tables: Tables,
     pub(super) default_buckets: DefaultBuckets,
     pub(super) pages: Pages,
@@ -113,6 +120,8 @@ impl Ledger {
             share_groups: ShareGroups::default(),
             permits: DrawPermits::default(),
             last_constraint: 0,
+            early_constraints: 0,
+            handover: None,
             tables: Tables::default(),
             default_buckets: DefaultBuckets::default(),
             pages: Pages::new(pages),
@@ -311,7 +320,7 @@ impl Ledger {
         let bucket = self.peek(key, to)?;
 
         let level_max = self.default_buckets.copy(&self.tables, key, to)?.total();
-        let set_aside = self.withheld_from_grants(key, &bucket);
+        let set_aside = self.left_for_draws(key, &bucket);
         Some(BucketView { limit, bucket, at: to, unused_lid: self.unused_lease_id(), level_max, set_aside })
     }
 
@@ -326,6 +335,21 @@ impl Ledger {
             None if self.census.has_room(key) => self.new_bucket(key, to),
             None => None,
         }
+    }
+
+    /// A copy of a bucket with its limit, refilled to `to` without the entries that may follow this version.
+    /// `None` if the quota does not exist, or there is no room for the key.
+    pub(crate) fn refilled(&self, key: Key, to: ClusterTime) -> Option<(Bucket, Limit)> {
+        let limit = self.limit(key)?;
+        let mut bucket = self.peek(key, self.cluster_time)?;
+
+        // A later entry may have renewed a lease or a rate share, so none of them expires here.
+        if holds(Rule::ReplicaExpiresNothing) {
+            bucket.refill(Some(&limit), to, &mut Tally::default());
+        } else {
+            bucket.advance(Some(&limit), to, self.tables.newest().rule, &mut Tally::default());
+        }
+        Some((bucket, limit))
     }
 
     /// Quotas affected by the most recent limit change.
@@ -401,6 +425,11 @@ impl Ledger {
         self.permits.digest(into);
         if self.has_draws() {
             into.number(self.last_constraint);
+        }
+        if let Some(Handover { table, since }) = self.handover {
+            let without_approvals = self.tables.0.iter().filter(|table| table.rule != ChangeRule::Approvals);
+            into.number(table.0).number(since.0).number(self.early_constraints);
+            into.number(without_approvals.count() as u64);
         }
 
         for table in &self.tables.0 {

@@ -97,7 +97,7 @@ use self::ledger::limits::validate_limits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
-pub use self::ledger::{DRAWN_KEYS_MAX, draws, key, limits, rate_shares};
+pub use self::ledger::{DRAWN_KEYS_MAX, approvals, draws, key, limits, rate_shares};
 use self::members::Members;
 use self::records::audit::AuditTrail;
 use self::records::certificates::StoredCertificates;
@@ -276,6 +276,7 @@ impl State {
             // node may have spent allowances.
             self.ledger.enable_draws();
         }
+        let handover = stamped.approvals.begins_handover.then(|| self.ledger.begin_handover());
 
         let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =
@@ -294,18 +295,20 @@ impl State {
         if has_allowances {
             self.reserve_allowances();
         }
-        let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
-        self.ledger.change_draws(&stamped.draws);
+        let approved = &stamped.approvals.approved;
+        let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch, approved)).collect();
+        self.ledger.change_draws(&stamped.draws, &stamped.approvals.constrained);
 
         // The sweep advances in proportion to the entry's size. Each tenant change leaves an old table
         // behind, which only a complete sweep removes.
         let tenant_items =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
-        let key_items =
-            stamped.draws.item_count() + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
+        let key_items = stamped.draws.item_count()
+            + stamped.approvals.constrained.len()
+            + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
         self.ledger.sweep(tenant_items + scheduled_items + renamed_items + key_items);
 
-        StampedOutcome { document, tenants, accounts, sessions, batches }
+        StampedOutcome { document, tenants, accounts, sessions, batches, handover }
     }
 
     fn change_configuration(

@@ -8,10 +8,10 @@ use config::quota::Limit;
 use world::BootNs;
 
 pub use self::headroom::{Headroom, TokenLevel};
-use crate::ids::{ClusterTime, Key, LeaseId, SessionId, Tokens};
+use crate::ids::{ClusterTime, Key, LeaseId, Revision, SessionId, Tokens};
 use crate::leader::is_prefetched;
 use crate::ledger::Ledger;
-use crate::ledger::bucket::{Bucket, Tally, signed};
+use crate::ledger::bucket::{Bucket, signed};
 use crate::ledger::draws::ReportPace;
 use crate::ledger::rules::{Rule, holds};
 use crate::times::ns;
@@ -75,28 +75,40 @@ impl LedgerReplica {
 
     /// `None` if the quota does not exist, or the ledger has no room for the key.
     pub fn bucket(&self, key: Key, now: BootNs) -> Option<ReplicaBucket> {
-        let ledger = &self.ledger;
-        let limit = ledger.limit(key)?;
-        let mut bucket = ledger.peek(key, ledger.cluster_time)?;
-
-        // A later entry may have renewed a lease or a rate share, so none of them expires here.
-        let now = self.time_at(now);
-        if holds(Rule::ReplicaExpiresNothing) {
-            bucket.refill(Some(&limit), now, &mut Tally::default());
-        } else {
-            bucket.advance(Some(&limit), now, ledger.tables.newest().rule, &mut Tally::default());
-        }
+        let (bucket, limit) = self.ledger.refilled(key, self.time_at(now))?;
         Some(ReplicaBucket { limit, bucket })
     }
 
     /// The most tokens of `key` that a node with a permit may have drawn, and this version has not booked.
     pub fn draw_limit(&self, key: Key, ReplicaBucket { bucket, .. }: &ReplicaBucket) -> Tokens {
         let is_constrained = bucket.constraint.is_some() && holds(Rule::ConstraintStopsDraws);
-        let is_covered = bucket.central >= signed(self.ledger.set_aside(key, bucket));
+        let for_approvals =
+            if holds(Rule::DrawLeavesCap) { self.ledger.largest_approval_cap(key) } else { 0 };
+        let is_covered = bucket.central >= signed(self.ledger.set_aside(key, bucket) + for_approvals);
         if is_constrained || !is_covered && holds(Rule::DrawNeedsSetAside) {
             return 0;
         }
         self.ledger.tables.newest().draw_size(key)
+    }
+
+    /// The most tokens of `key` that the leader approves before some are booked.
+    pub fn approval_cap(&self, key: Key) -> Tokens {
+        self.ledger.tables.newest().approval_cap(key)
+    }
+
+    /// The most tokens of `key` that a node may have drawn or spent with approvals, and this version has not
+    /// booked. An expired permit costs no more.
+    pub fn approval_limit(&self, key: Key) -> Tokens {
+        if !holds(Rule::NodeSpendsAreCapped) {
+            return Tokens::MAX;
+        }
+        self.approval_cap(key).max(self.ledger.tables.newest().draw_size(key))
+    }
+
+    /// The oldest table by which a decision of the leader still counts. A handover, an expired permit and a
+    /// change of limits each add a table, and so void the approvals in transit.
+    pub fn oldest_valid_table(&self) -> Revision {
+        if holds(Rule::NewerTableVoidsApproval) { self.ledger.tables.newest().revision } else { Revision(0) }
     }
 
     /// Bounds the tokens that `key` has outside the node's own lease. `None` if the key has no bucket.

@@ -41,6 +41,8 @@ pub const LOSS_REFILLED_WITHIN: Duration = Duration::from_secs(90);
 /// Reports and prefetches for which no request waits are logged at multiples of this in cluster time, so that
 /// those of all keys and nodes share one entry.
 pub const TICK: Duration = Duration::from_millis(50);
+/// How long a request waits for an approval, before it waits for a lease instead.
+pub const APPROVAL_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a request may wait for the refill of its token, unless its key has had a recent 429.
 pub const REFILL_WAIT_MAX: Duration = Duration::from_millis(25);
 /// How long a key is over its limit after a 429. It is less than the shortest `Retry-After`, so a client that

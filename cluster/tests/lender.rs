@@ -96,6 +96,7 @@ impl Ledger {
             registers: vec![],
             batches: vec![],
             draws: Default::default(),
+            approvals: Default::default(),
         };
         let outcome = ledger.apply(&entry);
         assert_matches!(outcome.document, Some(Ok(_)), "the document is accepted: {outcome:?}");

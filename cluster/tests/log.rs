@@ -84,6 +84,7 @@ fn lease_entry(log_id: LogId) -> Entry {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: DrawsChange::default(),
+        approvals: Default::default(),
     };
     Entry { log_id, payload: EntryPayload::Normal(Local(Command::Stamped(stamped))) }
 }

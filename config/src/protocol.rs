@@ -49,6 +49,8 @@ features! {
     MergedSchedules: 12,
     /// The keyring remembers the tenants of deleted API keys.
     DeletedKeyTenants: 12,
+    /// The leader approves the last tokens of a small rate limit without a log entry.
+    Approvals: 12,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -40,6 +40,7 @@ fn empty_entry() -> Stamped {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: Default::default(),
+        approvals: Default::default(),
     }
 }
 

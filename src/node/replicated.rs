@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cluster::replica::Replica;
 use state::accounts::{AccountCommand, Accounts, ReportItem};
+use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use state::draws::{DrawReport, ReportPace};
 use state::idempotency::{CompletedCall, IdempotencyChange, IdempotencyStatus};
 use state::ids::{RaftId, SessionId};
@@ -39,6 +40,17 @@ impl Ledger for ReplicatedLedger {
         pace: ReportPace,
     ) -> BoxFuture<'static, Result<(), LeaseError>> {
         Box::pin(self.0.report_draws(report, pace))
+    }
+
+    fn request_approval(
+        &self,
+        request: ApprovalRequest,
+    ) -> BoxFuture<'static, Result<ApprovalReply, LeaseError>> {
+        Box::pin(self.0.request_approval(request))
+    }
+
+    fn cancel_approval(&self, session: SessionId, id: ApprovalId) {
+        self.0.cancel_approval(session, id);
     }
 
     fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {

@@ -1,11 +1,14 @@
 //! This node's draws: tokens that it has spent without a lease, and that its replica has not booked yet
 //! (docs/internals/draws.md).
 //!
+//! Tokens that the leader has approved count as drawn once they are spent (docs/internals/approvals.md).
+//!
 //! The keys are divided among shards. A key's replica and its unbooked draws change together, under the lock
 //! of its [`DrawShard`]. A request reads the clock under that lock too, so no report has a draw that is
 //! admitted after the report was closed. The lease client also holds it while tokens enter or leave the key's
 //! lease, so that a request which rejects from the replica misses none of them.
 
+mod approval_gate;
 mod key_room;
 mod schedule;
 mod shard;
@@ -15,19 +18,23 @@ pub mod test_ledger;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{AcqRel, Acquire};
 use std::time::Duration;
 
 use config::quota::Limit;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 use state::DRAWN_KEYS_MAX;
+use state::approvals::{ApprovalId, ApprovalRequest, SettledApprovals};
 use state::draws::{DrawReport, ReportPace};
-use state::ids::{Key, SessionId};
+use state::ids::{Key, Revision, SessionId};
 use state::replica::OwnLease;
 use world::BootNs;
 use world::bounds::SizeBound;
 use world::shards::Shards;
 
+use self::approval_gate::ApprovalGate;
 use self::key_room::KeyRoom;
 use self::schedule::ReportSchedule;
 pub use self::shard::DrawShard;
@@ -50,6 +57,18 @@ pub struct Draw {
     pub key: Key,
     pub cost: u32,
     pub lease: OwnLease,
+    /// Pays the cost instead of the key's draw.
+    pub approval: Option<Approval>,
+}
+
+/// The leader's approval of one key's cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Approval {
+    pub id: ApprovalId,
+    /// The limit table by which the leader decided.
+    pub table: Revision,
+    /// The key's tokens after this cost, by the leader.
+    pub left: u64,
 }
 
 /// The result of a [`Draw`].
@@ -82,6 +101,9 @@ pub struct Draws {
     shards: Shards<DrawShard>,
     room: Arc<KeyRoom>,
     schedule: Arc<ReportSchedule>,
+    pub approval_gate: ApprovalGate,
+    /// The newest [`ApprovalId`]. It grows only under the locks of the shards that record the request.
+    last_approval: AtomicU64,
 }
 
 /// The draws of one request, with the locks of their shards.
@@ -98,7 +120,13 @@ impl Draws {
         let room = Arc::new(KeyRoom::new(keys_max.min(SizeBound::DrawnKeys.size(DRAWN_KEYS_MAX))));
         let schedule = Arc::new(ReportSchedule::new());
         let shards = Shards::new(SHARDS, |_| DrawShard::new(Arc::clone(&room), Arc::clone(&schedule)));
-        Arc::new(Self { shards, room, schedule })
+        Arc::new(Self {
+            shards,
+            room,
+            schedule,
+            approval_gate: ApprovalGate::default(),
+            last_approval: AtomicU64::new(0),
+        })
     }
 
     /// Locks the shard of `key`. The caller must not hold another.
@@ -172,6 +200,11 @@ impl Draws {
         self.schedule.pace()
     }
 
+    /// Requests the next report at `pace` or sooner. Returns whether that moves the report forward.
+    pub fn hasten(&self, pace: ReportPace) -> bool {
+        self.schedule.hasten(pace)
+    }
+
     /// Lease client: the next reports are to have all draws so far.
     pub fn flush(&self) {
         self.schedule.flush();
@@ -209,7 +242,23 @@ impl Draws {
 
         let keys = due.iter().take(count).map(|unreported| unreported.key);
         let draws = keys.map(|key| (key, self.lock(key).report(key))).collect();
-        DrawReport { session, seq, synced, is_last: false, draws }
+        DrawReport { session, seq, synced, is_last: false, draws, settled: self.settled_approvals() }
+    }
+
+    /// Call after the report has taken its draws.
+    fn settled_approvals(&self) -> SettledApprovals {
+        // Read before the scan, which then finds every request up to this one.
+        let last = ApprovalId(self.last_approval.load(Acquire));
+        if last == ApprovalId::default() {
+            return SettledApprovals::default();
+        }
+
+        let mut open = Vec::new();
+        for shard in self.shards.lock_each() {
+            open.extend(shard.open_approvals());
+        }
+        open.sort_unstable();
+        SettledApprovals { last, open }
     }
 }
 
@@ -220,7 +269,7 @@ impl LockedDraws<'_> {
         let mut checked: SmallVec<_, 3> = SmallVec::new();
         let mut new_keys: SmallVec<Key, 3> = SmallVec::new();
         for draw in wanted {
-            let check = self.shard_of(draw.key).check(draw.key, draw.cost, now)?;
+            let check = self.shard_of(draw.key).check(draw.key, draw.cost, draw.approval, now)?;
             if check.is_new_key {
                 new_keys.push(draw.key);
             }
@@ -237,6 +286,23 @@ impl LockedDraws<'_> {
             drawn.push(self.shard_of(draw.key).take(draw, check, is_crowded, now));
         }
         Some(drawn)
+    }
+
+    /// Records a request for the approval of all costs. `None` if one of them is not worth a request. The caller
+    /// must spend the approval, or call [`DrawShard::withdraw_request`] for each key.
+    pub fn request_approval(&mut self, now: BootNs) -> Option<ApprovalRequest> {
+        let wanted = self.wanted;
+        if !wanted.iter().all(|draw| self.shard_of(draw.key).may_request_approval(draw.key, draw.cost, now)) {
+            return None;
+        }
+
+        let session = self.shards.first()?.1.session();
+        let id = ApprovalId(self.draws.last_approval.fetch_add(1, AcqRel) + 1);
+        for draw in wanted {
+            self.shard_of(draw.key).add_request(id, draw.key, draw.cost);
+        }
+        let costs = wanted.iter().map(|draw| (draw.key, draw.cost.into())).collect();
+        Some(ApprovalRequest { session, id, costs })
     }
 
     fn shard_of(&mut self, key: Key) -> &mut DrawShard {

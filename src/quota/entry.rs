@@ -258,7 +258,7 @@ impl Entry {
         self.wake_from_ns.store(from.0, Relaxed);
     }
 
-    /// Manager: caches a rejection.
+    /// Caches a rejection. A request that got one instead of an approval calls this too.
     pub fn cache_rejection(&self, rejection: LeaderRejection, until: BootNs) {
         let fields = [rejection.tokens, rejection.available, rejection.retry_at.0];
         for (slot, value) in self.rejection.iter().zip(fields) {

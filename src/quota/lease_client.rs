@@ -358,6 +358,8 @@ impl LeaseClient {
     pub fn on_leader_change(&mut self, now: BootNs) {
         self.session.on_leader_change(now);
         self.reports.resend_by(now);
+        // The new leader begins its handover with its first entry.
+        self.draws.hasten(ReportPace::Immediate);
         self.pump(now);
     }
 

@@ -7,7 +7,7 @@
 //! named_key        (pure)     a key that an operator or the quota service gives by name
 //! lease_cell       (atomics)  one lease: its tokens and its deadline          reserve -> commit | return
 //! rate_share_cell  (atomics)  one rate share, which refills on this node      take | undo
-//! draws            (lock)     tokens spent without a lease                    take -> report -> booked
+//! draws            (lock)     drawn and approved tokens, without a lease      take -> report -> booked
 //! open_costs       (pure)     a lease's reservations for late costs          settle -> refund | debt
 //! entry            (atomics)  one key: its cells, and what the manager publishes
 //! counts           (atomics)  one quota's decisions, for metrics

@@ -1,9 +1,11 @@
 //! The quota manager's handle: admits or rate-limits a request.
 //!
-//! The hot path spends tokens from published rate shares and leases, or draws them, without a message. Only a
-//! request that lacks tokens goes to the actor, which runs the lease client against the cluster's ledger.
+//! The hot path spends tokens from published rate shares and leases, or draws them, without a message. A request
+//! that lacks a few tokens gets the leader's approval for them. Only one that needs a lease goes to the actor, which
+//! runs the lease client against the cluster's ledger.
 
 mod actor;
+mod approval;
 mod draw;
 mod fast_path;
 mod late_costs;
@@ -26,6 +28,7 @@ use config::node::Limits;
 use config::quota::Limit;
 use ractor::{Actor, ActorCell, ActorRef, SpawnErr};
 use rustc_hash::FxBuildHasher;
+use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, SessionId};
 use state::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
@@ -63,6 +66,15 @@ pub trait Ledger: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), LeaseError>> {
         Box::pin(std::future::ready(Err(LeaseError::Unreachable)))
     }
+    /// Requests tokens that the leader approves without a log entry. Has no timeout of its own.
+    fn request_approval(
+        &self,
+        _request: ApprovalRequest,
+    ) -> BoxFuture<'static, Result<ApprovalReply, LeaseError>> {
+        Box::pin(std::future::ready(Ok(ApprovalReply::NeedsLease)))
+    }
+    /// Notifies the leader of an approval that is void. The message may be lost.
+    fn cancel_approval(&self, _session: SessionId, _id: ApprovalId) {}
     /// The versions of this node's replica. The newest is never older than the limits in the view.
     fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
         watch::channel(Arc::default()).1
@@ -106,6 +118,8 @@ struct Shared {
     pushed: AtomicU64,
     /// Limits the requests in the mailbox.
     waiters: WaiterBounds,
+    /// Limits the requests that wait for an approval.
+    approval_requests: WaiterBounds,
     queues: queue::Queues,
     /// Changed by the actor alone.
     keys: parking_lot::Mutex<KeyBounds>,
@@ -163,6 +177,7 @@ impl QuotaManager {
             batches_sent: AtomicU64::new(0),
             pushed: AtomicU64::new(0),
             waiters: WaiterBounds::new(bounds.waiters_max),
+            approval_requests: WaiterBounds::new(approval::REQUESTS_MAX),
             queues: queue::Queues::default(),
             keys: parking_lot::Mutex::new(KeyBounds::new(bounds.keys_max)),
             saved_local_shares: parking_lot::Mutex::default(),
@@ -215,7 +230,7 @@ impl QuotaManager {
     /// [`QuotaManager::admit_for`] without waiting. `None` if the request would have to wait; nothing was
     /// spent.
     pub fn try_admit(&self, charges: &[Charge]) -> Option<Result<Admission, QuotaError>> {
-        self.try_fast_path(charges, Counts::rejected)
+        self.try_fast_path(charges, None, Counts::rejected)
     }
 
     /// [`QuotaManager::admit_for`] for a new request without a tenant.

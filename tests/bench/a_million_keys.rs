@@ -388,6 +388,7 @@ fn stamped(tau: u64) -> Stamped {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: Default::default(),
+        approvals: Default::default(),
     }
 }
 

@@ -279,6 +279,7 @@ impl LargeState {
             registers: Vec::new(),
             batches: Vec::new(),
             draws: Default::default(),
+            approvals: Default::default(),
         }
     }
 

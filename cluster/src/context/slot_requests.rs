@@ -3,6 +3,7 @@
 use tokio::sync::oneshot;
 
 use state::accounts::AccountOutcome;
+use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use state::command::{ConfigChange, Register};
 use state::draws::{DrawReport, ReportPace};
 use state::ids::{RaftId, Revision, SessionId};
@@ -18,6 +19,8 @@ pub(crate) enum SlotRequest {
     Ask(RaftId, LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
     /// A report of the given member's draws. The response confirms only that it is queued.
     Draws(RaftId, DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
+    Approve(RaftId, ApprovalRequest, oneshot::Sender<Result<ApprovalReply, LeaseError>>),
+    CancelApproval(RaftId, SessionId, ApprovalId),
     Register(Register, oneshot::Sender<Result<SessionId, LeaseError>>),
     Document(ConfigChange, oneshot::Sender<Result<Revision, ChangeError>>),
     Tenants(TenantsChange, oneshot::Sender<Result<u64, ChangeError>>),
@@ -30,6 +33,8 @@ impl SlotRequest {
         match self {
             Self::Ask(_, _, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Draws(.., reply) => drop(reply.send(Err(LeaseError::NotLeader))),
+            Self::Approve(.., reply) => drop(reply.send(Err(LeaseError::NotLeader))),
+            Self::CancelApproval(..) => {}
             Self::Register(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Accounts(_, reply) => drop(reply.send(Err(LeaseError::NotLeader))),
             Self::Document(_, reply) => drop(reply.send(Err(ChangeError::NotProposed))),

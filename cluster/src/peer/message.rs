@@ -74,6 +74,12 @@ pub mod kind {
     pub const DRAWS: u16 = 23;
     /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`.
     pub const ASK_V4: u16 = 24;
+    /// Like [`DRAWS`], followed by [`state::approvals::SettledApprovals`].
+    pub const DRAWS_V2: u16 = 25;
+    /// [`state::approvals::ApprovalRequest`] → `super::draws::ApprovalResponseV1`.
+    pub const APPROVE: u16 = 26;
+    /// A session and a [`state::approvals::ApprovalId`] → nothing.
+    pub const CANCEL_APPROVAL: u16 = 27;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
     /// [`super::control::JoinV1`] → [`super::control::JoinResponseV1`].

@@ -132,12 +132,21 @@ impl Scope {
         let EntryPayload::Normal(Local(Command::Stamped(stamped))) = &entry.payload else {
             return Self::Other;
         };
-        let Stamped { term: _, stamp: _, batches: _, document, tenants, accounts, registers, draws } =
-            stamped;
+        let Stamped {
+            term: _,
+            stamp: _,
+            batches: _,
+            document,
+            tenants,
+            accounts,
+            registers,
+            draws,
+            approvals,
+        } = stamped;
         if document.is_some() || tenants.is_some() || accounts.is_some() || !registers.is_empty() {
             return Self::Other;
         }
-        if draws.is_empty() { Self::Leases } else { Self::Draws }
+        if draws.is_empty() && approvals.is_empty() { Self::Leases } else { Self::Draws }
     }
 }
 

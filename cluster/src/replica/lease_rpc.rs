@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use state::approvals::SettledApprovals;
 use state::codec;
 use state::command::Register;
 use state::draws::{DrawReport, ReportPace};
@@ -48,8 +49,13 @@ pub(crate) async fn report_draws(
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Draws(raft_node.raft_id, report, pace, reply)).await;
     }
-    let response: DrawResponseV1 =
-        call(context, &raft_node, kind::DRAWS, codec::encode(&(report, pace))).await?;
+    // A node requests approvals only once every member supports them.
+    let (kind, request) = if report.settled == SettledApprovals::default() {
+        (kind::DRAWS, codec::encode(&(&report, pace)))
+    } else {
+        (kind::DRAWS_V2, codec::encode(&(&report, pace, &report.settled)))
+    };
+    let response: DrawResponseV1 = call(context, &raft_node, kind, request).await?;
     response.map_err(LeaseError::from)
 }
 

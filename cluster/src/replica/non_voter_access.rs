@@ -45,6 +45,9 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         | kind::PROBE
         | kind::REGISTER
         | kind::DRAWS
+        | kind::DRAWS_V2
+        | kind::APPROVE
+        | kind::CANCEL_APPROVAL
         | kind::ASK_V3
         | kind::ASK_V4
         | kind::ASK_V2

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use state::PROTOCOL_MAX;
 use state::PROTOCOL_MIN;
 use state::accounts::AccountCommand;
+use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
 use state::calendar::VoterClocks;
@@ -39,7 +40,10 @@ use super::account_rpc::{self, Proposal};
 use super::change::{Applied, Change};
 use super::service::PeerService;
 use super::stopping::{majority_stops, others_staying};
-use super::{calendar, change, compaction, leader_watch, lease_rpc, slot, stalled_disk, view_lease, views};
+use super::{
+    approval_rpc, calendar, change, compaction, leader_watch, lease_rpc, slot, stalled_disk, view_lease,
+    views,
+};
 use crate::blocking::blocking;
 use crate::context::lifecycle::LeaveState;
 use crate::context::pushes::Pushes;
@@ -107,6 +111,8 @@ pub(crate) enum Request {
     Register(u128, oneshot::Sender<Result<SessionId, LeaseError>>),
     Ask(LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
     Draws(DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
+    Approve(ApprovalRequest, oneshot::Sender<Result<ApprovalReply, LeaseError>>),
+    CancelApproval(SessionId, ApprovalId),
     AccountCommand(AccountCommand, oneshot::Sender<Result<(), LeaseError>>),
     ProposeAccounts(Proposal, oneshot::Sender<Result<CommittedV1, ProposeError>>),
     VoterClocks(oneshot::Sender<Option<VoterClocks>>),
@@ -433,6 +439,10 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Draws(report, pace, reply) => {
             reply_unless_closed(reply, lease_rpc::report_draws(context, report, pace)).await;
         }
+        Request::Approve(request, reply) => {
+            reply_unless_closed(reply, approval_rpc::request(context, request)).await;
+        }
+        Request::CancelApproval(session, id) => approval_rpc::cancel(context, session, id).await,
         Request::AccountCommand(command, reply) => {
             let sent = async { account_rpc::send(context, Proposal::Command(command)).await.map(drop) };
             reply_unless_closed(reply, sent).await;
@@ -518,6 +528,7 @@ fn refuse(request: Request) {
         Request::Idempotency(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
         Request::Register(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Ask(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
+        Request::Approve(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Draws(.., reply) | Request::AccountCommand(_, reply) => {
             drop(reply.send(Err(LeaseError::Overloaded)))
         }
@@ -530,7 +541,7 @@ fn refuse(request: Request) {
         Request::PeerQuery(_, reply) => drop(reply),
         Request::LeaderQuery(_, reply) => drop(reply),
         Request::MajorityStops(reply) => drop(reply),
-        Request::JwksRefresh | Request::Stop => {}
+        Request::CancelApproval(..) | Request::JwksRefresh | Request::Stop => {}
     }
 }
 

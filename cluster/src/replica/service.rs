@@ -9,6 +9,7 @@ use config::ids::NodeName;
 use state::accounts::AccountCommand;
 use state::codec;
 use state::command::{ConfigChange, Register};
+use state::draws::{DrawReport, ReportPace};
 use state::ids::{RaftId, Revision};
 use state::lease::{LeaseError, LeaseRequest};
 use state::revisions::RevisionNote;
@@ -20,14 +21,16 @@ use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
 use super::leader_watch::long_poll;
 use super::rpc_error::RpcError;
-use super::{calendar, clock_handover, leader_watch, non_voter_access, tenant_update, view_lease};
+use super::{
+    approval_rpc, calendar, clock_handover, leader_watch, non_voter_access, tenant_update, view_lease,
+};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
 use crate::membership::{bootstrap, introduction, join, non_voters, operations, reverted, split_brain};
 use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
-use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
+use crate::peer::message::draws::{ApprovalResponseV1, DrawResponseV1, LeaseResponseV3};
 use crate::peer::message::kind;
 use crate::peer::message::over_limit::{LeaseRequestV3, LeaseResponseV4};
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
@@ -212,10 +215,23 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
         }
         kind::DRAWS => {
             let (report, pace) = read(payload)?;
-            let queued =
-                call_own_slot(context, |reply| SlotRequest::Draws(member, report, pace, reply)).await;
-            let response: DrawResponseV1 = queued.map_err(|error| (&error).into());
+            serve_draws(context, member, report, pace).await
+        }
+        kind::DRAWS_V2 => {
+            let (report, pace, settled) = read(payload)?;
+            serve_draws(context, member, DrawReport { settled, ..report }, pace).await
+        }
+        kind::APPROVE => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            let reply = approval_rpc::serve(&raft_node, member, read(payload)?).await;
+            let response: ApprovalResponseV1 = reply.map_err(|error| (&error).into());
             codec::encode(&response)
+        }
+        kind::CANCEL_APPROVAL => {
+            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+            let (session, id) = read(payload)?;
+            approval_rpc::serve_cancellation(&raft_node, member, session, id);
+            Vec::new()
         }
         kind::REGISTER => {
             let register: RegisterV1 = read(payload)?;
@@ -254,6 +270,12 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
         _ => return Err(RpcError::UnknownKind { kind, lane: Lane::Quota }),
     };
     Ok(response.into())
+}
+
+async fn serve_draws(context: &Context, from: RaftId, report: DrawReport, pace: ReportPace) -> Vec<u8> {
+    let queued = call_own_slot(context, |reply| SlotRequest::Draws(from, report, pace, reply)).await;
+    let response: DrawResponseV1 = queued.map_err(|error| (&error).into());
+    codec::encode(&response)
 }
 
 async fn call_own_slot<T>(

@@ -207,7 +207,9 @@ impl<'a> Slot<'a> {
         panic_point("slot");
         // A rejection needs no log entry, so Raft cannot stop a deposed leader from giving one by a limit
         // that has since been raised.
-        if matches!(request, SlotRequest::Ask(..)) && self.is_leader_lease_expired() {
+        if matches!(request, SlotRequest::Ask(..) | SlotRequest::Approve(..))
+            && self.is_leader_lease_expired()
+        {
             return request.refuse();
         }
 
@@ -224,6 +226,23 @@ impl<'a> Slot<'a> {
                 let queued =
                     self.lender.submit_draws(&replicated.state, &replicated.clock, from, (report, pace), now);
                 drop(reply.send(queued));
+                None
+            }
+            SlotRequest::Approve(from, request, reply) => {
+                let replicated = self.raft_node.shared.replicated.lock();
+                let now = self.context.world.clock.mono();
+                drop(reply.send(self.lender.approve(
+                    &replicated.state,
+                    &replicated.clock,
+                    from,
+                    request,
+                    now,
+                )));
+                None
+            }
+            SlotRequest::CancelApproval(from, session, id) => {
+                let replicated = self.raft_node.shared.replicated.lock();
+                self.lender.cancel_approval(&replicated.state, from, session, id);
                 None
             }
             SlotRequest::Register(register, reply) => {

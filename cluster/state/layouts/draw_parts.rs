@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{class, tenant};
+use crate::approvals::Handover;
 use crate::draws::Constraint;
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::ledger::Ledger;
@@ -18,6 +19,8 @@ pub enum DrawPartV1 {
     Buckets(Vec<(Key, Option<Constraint>, ClusterTime)>),
     /// Quota, tenant and `lost_until` of at most `PART_MAX` default buckets.
     DefaultBuckets(Vec<(LimitId, Option<u64>, ClusterTime)>),
+    /// The newest handover, and how many of the newest constraints were set ahead of need.
+    Handover(Handover, u64),
 }
 
 pub(crate) fn parts(ledger: &Ledger) -> impl Iterator<Item = DrawPartV1> {
@@ -33,6 +36,7 @@ pub(crate) fn parts(ledger: &Ledger) -> impl Iterator<Item = DrawPartV1> {
     let defaults = defaults.map(|((limit, class), bucket)| (*limit, tenant(*class), bucket.lost_until));
 
     (permits.into_iter())
+        .chain(ledger.handover.map(|handover| DrawPartV1::Handover(handover, ledger.early_constraints)))
         .chain(in_parts(buckets, PART_MAX).map(DrawPartV1::Buckets))
         .chain(in_parts(defaults, PART_MAX).map(DrawPartV1::DefaultBuckets))
 }
@@ -43,6 +47,10 @@ pub(crate) fn restore(ledger: &mut Ledger, part: DrawPartV1) {
         DrawPartV1::Permits(permits, last_constraint) => {
             ledger.permits = permits;
             ledger.last_constraint = last_constraint;
+        }
+        DrawPartV1::Handover(handover, early_constraints) => {
+            ledger.handover = Some(handover);
+            ledger.early_constraints = early_constraints;
         }
         DrawPartV1::Buckets(buckets) => {
             for (key, constraint, lost_until) in buckets {

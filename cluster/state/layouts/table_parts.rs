@@ -32,6 +32,8 @@ pub enum TablePartV1 {
     ExpiredPermits(Vec<DrawVersion>),
     /// The name by which a removed quota finds own limits in the tenants' records.
     RemovedName(LimitId, QuotaName),
+    /// The rule is [`ChangeRule::Approvals`].
+    Approvals,
 }
 
 /// The parts of all tables, each with the number of its table.
@@ -39,7 +41,11 @@ pub(crate) fn parts(tables: &Tables) -> impl Iterator<Item = (Revision, TablePar
     tables.0.iter().enumerate().flat_map(|(position, table)| {
         let before = position.checked_sub(1).map(|before| &tables.0[before]);
         let rule_before = before.map_or(ChangeRule::KeepLevel, |before| before.rule);
-        let rule = if table.rule.has_draws() { TablePartV1::Draws } else { TablePartV1::KeepSpent };
+        let rule = match table.rule {
+            ChangeRule::KeepLevel | ChangeRule::KeepSpent => TablePartV1::KeepSpent,
+            ChangeRule::Draws => TablePartV1::Draws,
+            ChangeRule::Approvals => TablePartV1::Approvals,
+        };
         let rule = (table.rule != rule_before).then_some(rule);
         let expired = (!table.expired.is_empty()).then(|| TablePartV1::ExpiredPermits(table.expired.clone()));
         let removed = changed_quotas(before, table).into_iter().flat_map(|id| quota_parts(id, table));
@@ -83,6 +89,7 @@ pub(crate) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) 
             match part {
                 TablePartV1::KeepSpent => rule = ChangeRule::KeepSpent,
                 TablePartV1::Draws => rule = ChangeRule::Draws,
+                TablePartV1::Approvals => rule = ChangeRule::Approvals,
                 TablePartV1::ExpiredPermits(expired) => table.expired = expired,
                 TablePartV1::Removed(id, amount, until) => {
                     let quota =

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::quota::Limit;
 use world::MonoNs;
 
+use super::approvals::Approvals;
 use super::demand::{Demands, Recalled};
 use super::lease_cap::lease_cap;
 use super::sizing::{self, ItemRequest, Level, RetryAdvice};
@@ -74,6 +75,7 @@ pub(crate) struct Decided {
 pub(crate) struct Sizing<'a> {
     state: &'a State,
     demands: &'a mut Demands,
+    approvals: &'a Approvals,
     stamp: ClusterTime,
     now: MonoNs,
     /// Copies of the affected buckets at the stamp. `None` if the quota does not exist, or there is no room
@@ -90,10 +92,17 @@ pub(crate) struct Sizing<'a> {
 }
 
 impl<'a> Sizing<'a> {
-    pub fn new(state: &'a State, demands: &'a mut Demands, stamp: ClusterTime, now: MonoNs) -> Self {
+    pub fn new(
+        state: &'a State,
+        demands: &'a mut Demands,
+        approvals: &'a Approvals,
+        stamp: ClusterTime,
+        now: MonoNs,
+    ) -> Self {
         Self {
             state,
             demands,
+            approvals,
             stamp,
             now,
             shadows: BTreeMap::new(),
@@ -106,7 +115,12 @@ impl<'a> Sizing<'a> {
 
     /// This entry's copy of a key's bucket, which is made on first use.
     fn shadow(&mut self, key: Key) -> Option<&mut BucketView> {
-        self.shadows.entry(key).or_insert_with(|| self.state.shadow(key, self.stamp)).as_mut()
+        let copy = || {
+            let mut shadow = self.state.shadow(key, self.stamp)?;
+            self.approvals.deduct_from(&mut shadow, key, self.state.ledger());
+            Some(shadow)
+        };
+        self.shadows.entry(key).or_insert_with(copy).as_mut()
     }
 
     /// Books an item's report. All reports of an entry come before its first grant. `None` if the key has no

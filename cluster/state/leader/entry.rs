@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::protocol::{Feature, ProtocolVersion};
 use world::MonoNs;
 
 use super::accounts::PendingAccounts;
+use super::approvals::Approvals;
 use super::batches::QueuedBatch;
 use super::decide::Sizing;
 use super::pending::{PendingBatch, PendingEntry};
 use super::{Lender, LenderOutput, Reply, Ticket, TicketReply};
 use crate::State;
 use crate::accounts::AccountsChange;
+use crate::approvals::ApprovalsChange;
 use crate::clock::ClusterClock;
 use crate::command::{Batch, ConfigChange, Register, Stamped};
 use crate::draws::DrawsChange;
@@ -80,7 +83,8 @@ impl Lender {
         draft.pending.accounts = requests.account_tickets;
 
         let batches = self.accept_batches(state, requests.batches, now, &mut draft.replies);
-        let mut sizing = Sizing::new(state, &mut self.demands, stamp, now);
+        self.approvals.forget_settled(state.ledger());
+        let mut sizing = Sizing::new(state, &mut self.demands, &self.approvals, stamp, now);
         draft.add_batches(&mut sizing, batches);
         draft.add_constraints(sizing.take_constrained());
 
@@ -92,8 +96,12 @@ impl Lender {
             sizing.recall_drained_shares(&draft.entry.draws.reports);
         }
 
-        let mut output = LenderOutput { entry: None, replies: draft.replies, pushes: sizing.recalls };
+        let pushes = sizing.recalls;
         self.demands.prune(now);
+        if has_content && !self.took_change && state.protocol().supports(Feature::Approvals) {
+            draft.add_approvals(&mut self.approvals);
+        }
+        let mut output = LenderOutput { entry: None, replies: draft.replies, pushes };
 
         // A rejected registration needs an entry too, because only entries expire idle sessions.
         if has_content || draft.has_rejected_registration {
@@ -198,6 +206,7 @@ impl Draft {
             registers: Vec::new(),
             batches: Vec::new(),
             draws: DrawsChange::default(),
+            approvals: ApprovalsChange::default(),
         };
         let pending = PendingEntry {
             document: None,
@@ -206,6 +215,7 @@ impl Draft {
             batches: Vec::new(),
             accounts: PendingAccounts::default(),
             keys: BTreeSet::new(),
+            granted_keys: BTreeSet::new(),
             closed_at: now,
         };
         Self { entry, pending, replies: Vec::new(), has_rejected_registration: false }
@@ -283,9 +293,14 @@ impl Draft {
             return;
         }
 
-        self.pending.keys.extend(batch.items.iter().map(|item| item.key));
-        if let Some(shares) = &batch.shares {
-            self.pending.keys.extend(shares.items.iter().map(|item| item.key));
+        let leases = batch.items.iter().map(|item| (item.key, item.max > 0));
+        let shares =
+            batch.shares.iter().flat_map(|shares| &shares.items).map(|item| (item.key, item.parts > 0));
+        for (key, is_grant) in leases.chain(shares) {
+            self.pending.keys.insert(key);
+            if is_grant {
+                self.pending.granted_keys.insert(key);
+            }
         }
         self.pending.batches.push(pending);
         self.entry.batches.push(batch);
@@ -294,5 +309,16 @@ impl Draft {
     fn add_constraints(&mut self, keys: Vec<Key>) {
         self.pending.keys.extend(&keys);
         self.entry.draws.constrained = keys;
+    }
+
+    /// Call after the last grant is decided.
+    fn add_approvals(&mut self, approvals: &mut Approvals) {
+        let approved = self.pending.granted_keys.iter().map(|key| (*key, approvals.tokens(*key)));
+        self.entry.approvals = ApprovalsChange {
+            // An entry in flight may be lost, so each one begins a handover until one is applied.
+            begins_handover: !approvals.has_begun_handover(),
+            approved: approved.filter(|(_, tokens)| *tokens > 0).collect(),
+            constrained: approvals.take_constrained(),
+        };
     }
 }

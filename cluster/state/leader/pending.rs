@@ -25,6 +25,8 @@ pub(crate) struct PendingEntry {
     pub accounts: PendingAccounts,
     /// The buckets that the entry changes.
     pub keys: BTreeSet<Key>,
+    /// Those of which it grants tokens.
+    pub granted_keys: BTreeSet<Key>,
     pub closed_at: MonoNs,
 }
 
@@ -172,6 +174,7 @@ impl PendingItem {
 mod tests {
     use super::*;
     use crate::ids::ClusterTime;
+    use crate::leader::approvals::Approvals;
     use crate::leader::decide::Sizing;
     use crate::leader::demand::Demands;
     use crate::lease::{ItemHints, LeaseRequestItem, ShareRequest};
@@ -201,7 +204,8 @@ mod tests {
             hints: ItemHints::default(),
         };
         let mut demands = Demands::default();
-        let mut sizing = Sizing::new(&cluster.state, &mut demands, ClusterTime(0), MonoNs(0));
+        let approvals = Approvals::default();
+        let mut sizing = Sizing::new(&cluster.state, &mut demands, &approvals, ClusterTime(0), MonoNs(0));
         sizing.return_shares(sharing, &[ShareRequest { key, spent: 0, parts_min: 0, parts_max: 0 }]);
         let reported = sizing.report(waiting, &request);
         let decided = sizing.decide(waiting, &request, reported);

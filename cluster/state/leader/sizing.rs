@@ -8,6 +8,7 @@ use config::quota::Limit;
 use super::demand::TopUpTurn;
 use super::lease_cap::lease_cap;
 use crate::ids::Tokens;
+use crate::ledger::bucket::time_to_refill_ns;
 use crate::shadow::BucketView;
 use crate::times::{HOLD_MAX, HOLD_MIN, REFILL_WAIT_MAX, ns};
 
@@ -101,16 +102,7 @@ impl Level {
     /// Time until the bucket holds `tokens`. It includes the fractional token, or retries would always be
     /// half a token late on average.
     fn until_holds_ns(&self, tokens: Tokens) -> u64 {
-        let lacking = i128::from(tokens) - i128::from(self.central);
-        // A token has `per_ns` units, and `limit.tokens` units are refilled per nanosecond.
-        let lacking_units = lacking.saturating_mul(i128::from(self.limit.per_ns)) - i128::from(self.rem);
-        if lacking_units <= 0 {
-            return 0;
-        }
-
-        let units_per_ns = i128::from(self.limit.tokens.max(1));
-        let rounded_up_ns = (lacking_units + units_per_ns - 1) / units_per_ns;
-        u64::try_from(rounded_up_ns).unwrap_or(u64::MAX)
+        time_to_refill_ns(&self.limit, i128::from(tokens) - i128::from(self.central), self.rem)
     }
 }
 

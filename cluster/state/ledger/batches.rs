@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use config::quota::Limit;
 
 use super::Ledger;
+use super::approvals::TokensByKey;
 use super::bucket::{Bucket, GrantResult, Tally};
 use super::rules::{Rule, holds};
 use crate::command::{Batch, BatchOutcome, Item, ItemOutcome};
@@ -18,7 +19,9 @@ const NO_LEASE: ItemOutcome =
 
 impl Ledger {
     /// Applies a session's batch, unless the ledger has already applied this batch or a later one.
-    pub(crate) fn batch(&mut self, batch: &Batch) -> BatchOutcome {
+    ///
+    /// - `approved`: the tokens that its grants leave for the leader's approvals.
+    pub(crate) fn batch(&mut self, batch: &Batch, approved: &TokensByKey) -> BatchOutcome {
         let Some(session) = self.sessions.get_mut(batch.session) else {
             return BatchOutcome::UnknownSession;
         };
@@ -28,19 +31,26 @@ impl Ledger {
         session.last_seq = batch.seq;
         session.heard = self.cluster_time;
 
-        let shares = batch.shares.as_ref().map(|shares| self.apply_share_batch(batch.session, shares));
+        let shares =
+            batch.shares.as_ref().map(|shares| self.apply_share_batch(batch.session, shares, approved));
 
         let mut seen_keys = BTreeSet::new();
         let mut outcomes = Vec::with_capacity(batch.items.len());
         for item in &batch.items {
             let is_duplicate = !seen_keys.insert(item.key);
-            outcomes.push(self.apply_item(batch.session, item, is_duplicate));
+            outcomes.push(self.apply_item(batch.session, item, is_duplicate, approved));
         }
         BatchOutcome::Applied(outcomes, shares)
     }
 
     /// Refills the bucket of one key, books the gateway's report, and grants tokens, in that order.
-    fn apply_item(&mut self, session: SessionId, item: &Item, is_duplicate: bool) -> ItemOutcome {
+    fn apply_item(
+        &mut self,
+        session: SessionId,
+        item: &Item,
+        is_duplicate: bool,
+        approved: &TokensByKey,
+    ) -> ItemOutcome {
         let mut tally = Tally::default();
         let Some((mut bucket, limit)) = self.open(item.key, &mut tally) else {
             // If the key has a limit, only a lack of room can have kept it from getting a bucket.
@@ -56,7 +66,7 @@ impl Ledger {
             outcome.keep = self.book_lease_report(&mut bucket, &limit, session, item, &mut tally);
 
             // A gateway that cannot keep its tokens, as after its lease has expired, still gets a grant.
-            let granted = self.grant_lease(&mut bucket, session, item);
+            let granted = self.grant_lease(&mut bucket, session, item, approved);
             outcome.grant = granted.grant;
             if let Some((lid, expiry)) = granted.lease {
                 outcome.lid = Some(lid);
@@ -98,10 +108,16 @@ impl Ledger {
     }
 
     /// Grants what the leader decided, as far as the bucket has the tokens, and renews the session's lease.
-    fn grant_lease(&mut self, bucket: &mut Bucket, session: SessionId, item: &Item) -> GrantResult {
+    fn grant_lease(
+        &mut self,
+        bucket: &mut Bucket,
+        session: SessionId,
+        item: &Item,
+        approved: &TokensByKey,
+    ) -> GrantResult {
         // An item whose minimum exceeds its maximum is malformed, and gets nothing.
         let decided = if item.min > item.max { 0 } else { item.max };
-        let available = bucket.grantable(self.withheld_from_grants(item.key, bucket));
+        let available = bucket.grantable(self.withheld_from_grants(item.key, bucket, approved));
 
         let new_lid = self.unused_lease_id();
         let expiry = ClusterTime(self.cluster_time.0.saturating_add(item.ttl_ns));

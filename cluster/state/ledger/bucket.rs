@@ -229,6 +229,11 @@ impl Bucket {
         u64::try_from(self.central).unwrap_or(0).saturating_sub(set_aside)
     }
 
+    /// The time in which `tokens` more whole tokens are refilled, if nothing is spent and the bucket has room.
+    pub(crate) fn time_to_refill_ns(&self, limit: &Limit, tokens: i64) -> u64 {
+        time_to_refill_ns(&Limit { tokens: self.unshared_rate(limit), ..*limit }, tokens.into(), self.rem)
+    }
+
     /// Adds the tokens that accrue until `to`, up to the burst. It lets no lease expire.
     pub(crate) fn refill(&mut self, limit: Option<&Limit>, to: ClusterTime, tally: &mut Tally) {
         if to <= self.at {
@@ -449,6 +454,14 @@ impl Bucket {
             into.number(self.lost_until.0);
         }
     }
+}
+
+/// The time in which `tokens` are refilled, rounded up, if the fraction `rem` of the first has been refilled.
+pub(crate) fn time_to_refill_ns(limit: &Limit, tokens: i128, rem: u64) -> u64 {
+    // A token has `per_ns` units, and `limit.tokens` units are refilled per nanosecond.
+    let lacking_units = tokens.saturating_mul(i128::from(limit.per_ns)) - i128::from(rem);
+    let time_ns = u128::try_from(lacking_units).unwrap_or(0).div_ceil(limit.tokens.max(1).into());
+    u64::try_from(time_ns).unwrap_or(u64::MAX)
 }
 
 /// Counts of tokens are bounded by the burst, which fits 32 bits.

@@ -17,7 +17,7 @@ use super::bucket::{Bucket, Tally};
 use super::bucket_counts::BucketCounts;
 use super::draw_permits::DrawPermits;
 use super::limits::{Class, TenantLimitKey};
-use super::tables::Tables;
+use super::tables::{Table, Tables};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, LimitId, Revision};
 use crate::paged::{PageKey, Paged};
@@ -282,7 +282,7 @@ fn has_larger_draws(tables: &Tables, tenant: Key, parent: Key, permits: &DrawPer
     }
 
     permits.synced().any(|synced| {
-        let draw = |key: Key| tables.largest_draw(key, synced.table..tables.newest().revision);
+        let draw = |key: Key| tables.largest(key, synced.table..tables.newest().revision, Table::draw_size);
         draw(tenant) > draw(parent)
     })
 }

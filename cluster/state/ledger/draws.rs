@@ -13,8 +13,10 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::Ledger;
+use super::approvals::{SettledApprovals, TokensByKey};
 use super::bucket::{Bucket, Tally, signed};
 use super::rules::{Rule, holds};
+use super::tables::Table;
 use crate::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
 use crate::times::{LOSS_REFILLED_WITHIN, TICK, ns};
 
@@ -33,15 +35,18 @@ pub fn draw_size(limit: &Limit, nodes: u64) -> Tokens {
         return 0;
     }
 
-    let size_max = refill_within(limit, ns(DRAW_REFILLED_WITHIN));
-    if size_max == 0 {
-        // A slow limit such as `60/h` still has draws of one token, but `100/d` has none.
-        return refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1);
-    }
-
     // The draws of all nodes together aim for a quarter of the burst. The minimum of one token can make that
     // up to half, and a slow refill makes it less.
-    (limit.burst / (4 * nodes)).clamp(1, size_max)
+    (limit.burst / (4 * nodes)).max(1).min(loss_max(limit))
+}
+
+/// The most tokens that the crash of one node may cost every key of a limit.
+pub(super) fn loss_max(limit: &Limit) -> Tokens {
+    match refill_within(limit, ns(DRAW_REFILLED_WITHIN)) {
+        // A slow limit such as `60/h` may still lose one token, but `100/d` none.
+        0 => refill_within(limit, ns(LOSS_REFILLED_WITHIN)).min(1),
+        tokens => tokens,
+    }
 }
 
 /// The whole tokens that are refilled in a time.
@@ -91,8 +96,11 @@ pub struct DrawReport {
     pub synced: DrawVersion,
     /// The node has stopped drawing and has nothing more to report, so its permit ends at no cost.
     pub is_last: bool,
-    /// At most [`DrawReport::ITEMS_MAX`].
+    /// At most [`DrawReport::ITEMS_MAX`]. They include the approved tokens that the node has spent.
     pub draws: Vec<(Key, Tokens)>,
+    /// What the leader may forget once the report is applied. It is sent beside the report, and not logged.
+    #[serde(skip)]
+    pub settled: SettledApprovals,
 }
 
 impl DrawReport {
@@ -181,20 +189,32 @@ impl Ledger {
                 continue;
             }
             // A node that lags behind a limit change may still draw by an older, larger size.
-            let older_draw = self.tables.largest_draw(key, synced.table..newest.revision);
+            let older_draw = self.tables.largest(key, synced.table..newest.revision, Table::draw_size);
             set_aside += older_draw.max(current_draw);
         }
         set_aside
     }
 
-    /// The tokens that a grant must leave in a bucket.
-    pub(super) fn withheld_from_grants(&self, key: Key, bucket: &Bucket) -> Tokens {
+    /// The tokens that a grant must leave for draws.
+    pub(super) fn left_for_draws(&self, key: Key, bucket: &Bucket) -> Tokens {
         if holds(Rule::GrantLeavesSetAside) { self.set_aside(key, bucket) } else { 0 }
+    }
+
+    /// The tokens that a grant must leave in a bucket, if its entry names the approvals in `approved`.
+    pub(super) fn withheld_from_grants(&self, key: Key, bucket: &Bucket, approved: &TokensByKey) -> Tokens {
+        self.left_for_draws(key, bucket) + self.left_for_approvals(key, approved)
+    }
+
+    /// The newest constraint for whose release a request may wait. Later ones were set ahead of need.
+    pub fn awaited_constraint(&self) -> u64 {
+        self.last_constraint - self.early_constraints
     }
 
     /// Books an entry's draw reports, constrains its keys, and expires permits. Call it after the batches of
     /// every stamped entry, even if the entry has no reports.
-    pub(crate) fn change_draws(&mut self, change: &DrawsChange) {
+    ///
+    /// - `constrained_early`: further keys to constrain, for which no request waits.
+    pub(crate) fn change_draws(&mut self, change: &DrawsChange, constrained_early: &[Key]) {
         if !self.has_draws() {
             return;
         }
@@ -204,7 +224,13 @@ impl Ledger {
         }
         for key in &change.constrained {
             self.constrain(*key);
+            self.early_constraints = 0;
         }
+        let awaited = self.awaited_constraint();
+        for key in constrained_early {
+            self.constrain(*key);
+        }
+        self.early_constraints = self.last_constraint - awaited;
 
         // An expired permit costs every key a draw. A new table records that charge, and each bucket pays it
         // when it is next advanced.
@@ -264,8 +290,8 @@ impl Ledger {
 
         let table = self.tables.newest();
         let burst = table.configured(key).map_or(0, |limit| limit.burst);
-        let whole_set_aside = table.nodes * table.draw_size(key);
-        let threshold = (2 * whole_set_aside).min(burst * 3 / 4);
+        let needed_for_draws = table.nodes * table.draw_size(key) + table.approval_cap(key);
+        let threshold = (2 * needed_for_draws).min(burst * 3 / 4);
 
         let is_quota_dropped = burst == 0;
         if bucket.central >= signed(threshold) || is_quota_dropped {

@@ -23,6 +23,8 @@ pub(crate) enum ChangeRule {
     /// From protocol 9: as `KeepSpent`, but nodes have draws in place of allowances, and expired tokens are
     /// never debt.
     Draws,
+    /// From the first handover: as `Draws`, but nodes may also spend the leader's approvals.
+    Approvals,
 }
 
 impl ChangeRule {
@@ -31,7 +33,7 @@ impl ChangeRule {
     }
 
     pub fn has_draws(self) -> bool {
-        self == Self::Draws
+        matches!(self, Self::Draws | Self::Approvals)
     }
 }
 

@@ -17,6 +17,7 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::Ledger;
+use super::approvals::TokensByKey;
 use super::bucket::{Bucket, Tally, signed};
 use super::draws::refill_within;
 use super::rules::{Rule, holds};
@@ -227,14 +228,19 @@ impl Ledger {
     }
 
     /// Renews all shares of the session, and replaces its shares of the keys in the batch.
-    pub(super) fn apply_share_batch(&mut self, session: SessionId, batch: &ShareBatch) -> ShareOutcome {
+    pub(super) fn apply_share_batch(
+        &mut self,
+        session: SessionId,
+        batch: &ShareBatch,
+        approved: &TokensByKey,
+    ) -> ShareOutcome {
         let exp = ClusterTime(self.cluster_time.0.saturating_add(batch.ttl_ns));
         let group = self.share_groups.renew(session, self.cluster_time, exp);
 
         let mut grants = Vec::with_capacity(batch.items.len());
         for item in &batch.items {
             self.return_share(session, item);
-            grants.push(self.grant_share(group, exp, item));
+            grants.push(self.grant_share(group, exp, item, approved));
         }
         ShareOutcome { group, ttl_ns: batch.ttl_ns, grants }
     }
@@ -253,14 +259,20 @@ impl Ledger {
         self.pages.set(item.key, bucket);
     }
 
-    fn grant_share(&mut self, group: ShareGroup, exp: ClusterTime, item: &ShareItem) -> Option<ShareGrant> {
+    fn grant_share(
+        &mut self,
+        group: ShareGroup,
+        exp: ClusterTime,
+        item: &ShareItem,
+        approved: &TokensByKey,
+    ) -> Option<ShareGrant> {
         let ShareItem { key, parts, .. } = *item;
         let whole_limit = self.limit(key)?;
         let share = RateShare { group, parts, limit: self.share_limit(&whole_limit, parts)?, exp };
 
         let mut tally = Tally::default();
         let (mut bucket, _) = self.open(key, &mut tally)?;
-        let set_aside = self.withheld_from_grants(key, &bucket);
+        let set_aside = self.withheld_from_grants(key, &bucket, approved);
         let is_granted = bucket.grant_share(share, set_aside);
         self.store(key, bucket, &tally);
 

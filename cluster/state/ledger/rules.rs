@@ -43,6 +43,26 @@ pub(crate) enum Rule {
     ExpiredPermitIsCharged,
     /// A node that refills its replica to the present keeps all leases and rate shares in it.
     ReplicaExpiresNothing,
+    /// A key's unbooked approvals stay within its cap.
+    ApprovalsAreCapped,
+    /// The leader approves only tokens that are not set aside for draws.
+    ApprovalLeavesSetAside,
+    /// A node draws only while its replica has the cap of approvals in addition to the set-aside.
+    DrawLeavesCap,
+    /// A grant leaves the tokens that the leader has approved.
+    GrantLeavesApprovals,
+    /// The leader approves no tokens of a key while an entry in flight grants some.
+    GrantStopsApprovals,
+    /// A new leader approves nothing during its handover.
+    ApprovalNeedsHandover,
+    /// During a handover, a grant leaves the whole cap of approvals.
+    HandoverLeavesCap,
+    /// A node does not spend an approval by an older table than its own.
+    NewerTableVoidsApproval,
+    /// A node's unbooked draws and approvals together stay within the larger of its draw and the cap.
+    NodeSpendsAreCapped,
+    /// An expired permit costs every key at least the cap of approvals.
+    ExpiredPermitCostsCap,
 }
 
 #[cfg(not(test))]

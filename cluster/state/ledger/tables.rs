@@ -19,6 +19,7 @@ use std::sync::Arc;
 use config::ids::QuotaName;
 use config::quota::Limit;
 
+use super::approvals::approval_cap;
 use super::bucket::{Bucket, Tally};
 use super::draws::{DrawVersion, draw_size};
 use super::limit_change::{self, ChangeRule};
@@ -28,6 +29,9 @@ use super::removed_quotas::RemovedQuotas;
 use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
 use crate::migration::allowances::without_allowances;
+
+/// [`Table::draw_size`] or [`Table::approval_cap`].
+type Size = fn(&Table, Key) -> Tokens;
 
 /// The limits that apply from some cluster time on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +133,14 @@ impl Table {
         }
     }
 
+    /// The tokens of a key that the leader may approve by this table.
+    pub(crate) fn approval_cap(&self, key: Key) -> Tokens {
+        if self.rule != ChangeRule::Approvals {
+            return 0;
+        }
+        self.limits.limit(key).map_or(0, |limit| approval_cap(&limit))
+    }
+
     /// A fast check that nothing has changed for `key` from `older` to this table. It may return false
     /// negatives.
     ///
@@ -177,7 +189,7 @@ impl Tables {
         let era = if only_tenants_changed { Arc::clone(&newest.era) } else { Arc::default() };
         let removed = match newest.rule {
             ChangeRule::KeepLevel => newest.removed.clone(),
-            ChangeRule::KeepSpent | ChangeRule::Draws => {
+            ChangeRule::KeepSpent | ChangeRule::Draws | ChangeRule::Approvals => {
                 newest.removed.updated(&newest.limits, &limits, from)
             }
         };
@@ -218,39 +230,43 @@ impl Tables {
     pub(super) fn push_permits(&mut self, from: ClusterTime, nodes: u64, expired: Vec<DrawVersion>) {
         let newest = self.newest();
         let table = Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.limits), nodes);
-        self.0.push(Table { rule: ChangeRule::Draws, removed: newest.removed.clone(), expired, ..table });
+        let rule = if newest.rule.has_draws() { newest.rule } else { ChangeRule::Draws };
+        self.0.push(Table { rule, removed: newest.removed.clone(), expired, ..table });
     }
 
-    /// The largest draw of a key under the tables with these revisions, or 0 if there are none.
-    pub(super) fn largest_draw(&self, key: Key, revisions: Range<Revision>) -> Tokens {
+    /// The largest `size` of a key under the tables with these revisions, or 0 if there are none.
+    pub(super) fn largest(&self, key: Key, revisions: Range<Revision>, size: Size) -> Tokens {
         if revisions.is_empty() {
             return 0;
         }
         if !holds(Rule::OldDrawsSetAside) {
-            return self.newest().draw_size(key);
+            return size(self.newest(), key);
         }
 
         let position = |revision| self.0.partition_point(|table| table.revision < revision);
-        largest_draw(&self.0[position(revisions.start)..position(revisions.end)], key)
+        largest(&self.0[position(revisions.start)..position(revisions.end)], key, size)
     }
 
-    /// Whether `key` has a larger draw than `other` in the table with this revision, or in a later one.
+    /// Whether `key` has a larger draw or cap of approvals than `other` in the table with this revision, or in a
+    /// later one.
     pub(super) fn has_larger_draw_since(&self, revision: Revision, key: Key, other: Key) -> bool {
         has_larger_draw(self.since(revision), key, other)
     }
 
-    /// Charges a bucket one draw for each permit that expired at `table`, unless the node had released its
-    /// draw. The node has not reported what it spent, so the ledger assumes the most.
+    /// Charges a bucket for each permit that expired at `table`: the cap of approvals or, if that is more and
+    /// the node had not released it, one draw. The node has not reported what it spent, so the ledger assumes
+    /// the most.
     fn charge_expired_permits(&self, key: Key, bucket: &mut Bucket, table: &Table, tally: &mut Tally) {
         let Some(limit) = table.refill_limit(key) else { return };
         bucket.advance(Some(&limit), table.from, table.rule, tally);
 
         let mut drawn = 0;
         for synced in &table.expired {
-            if !bucket.is_released_by(*synced) {
-                // The node may have drawn under any table from the last one that it synced until the expiry.
-                drawn += self.largest_draw(key, synced.table..table.revision);
-            }
+            // The node may have spent under any table from the last one that it synced until the expiry.
+            let largest = |size: Size| self.largest(key, synced.table..table.revision, size);
+            let draw = if bucket.is_released_by(*synced) { 0 } else { largest(Table::draw_size) };
+            let cap = if holds(Rule::ExpiredPermitCostsCap) { largest(Table::approval_cap) } else { 0 };
+            drawn += draw.max(cap);
         }
 
         let lost = bucket.take_drawn(drawn);
@@ -341,24 +357,25 @@ impl Tables {
     }
 }
 
-/// The largest draw of `key` in any of these tables. An import adds thousands of tables that do not concern
+/// The largest `size` of `key` in any of these tables. An import adds thousands of tables that do not concern
 /// the key, so it skips them by halves.
-fn largest_draw(history: &[Table], key: Key) -> Tokens {
+fn largest(history: &[Table], key: Key, size: Size) -> Tokens {
     let Some((first, last)) = history.first().zip(history.last()) else { return 0 };
     if history.len() == 1 || last.is_unchanged_since(first, key) {
-        return last.draw_size(key);
+        return size(last, key);
     }
 
     let (earlier, later) = history.split_at(history.len() / 2);
-    largest_draw(earlier, key).max(largest_draw(later, key))
+    largest(earlier, key, size).max(largest(later, key, size))
 }
 
-/// Whether `key` has a larger draw than `other` in any of these tables. Skips by halves the tables that concern
-/// neither.
+/// Whether `key` has a larger draw or cap of approvals than `other` in any of these tables. Skips by halves the
+/// tables that concern neither.
 fn has_larger_draw(history: &[Table], key: Key, other: Key) -> bool {
     let Some((first, last)) = history.first().zip(history.last()) else { return false };
     if history.len() == 1 || (last.is_unchanged_since(first, key) && last.is_unchanged_since(first, other)) {
-        return last.draw_size(key) > last.draw_size(other);
+        return last.draw_size(key) > last.draw_size(other)
+            || last.approval_cap(key) > last.approval_cap(other);
     }
 
     let (earlier, later) = history.split_at(history.len() / 2);

@@ -207,5 +207,6 @@ pub(crate) fn stamped(at: u64) -> Stamped {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: Default::default(),
+        approvals: Default::default(),
     }
 }

@@ -255,7 +255,8 @@ impl Model {
         let item = Item { key: KEY, lid, held, spent, min: 0, max: u64::MAX, ttl_ns: TTL };
         self.ledger.advance_time(stamp);
         let session = self.gateways[gateway].session;
-        let outcome = self.ledger.batch(&Batch { session, seq, items: vec![item], shares: None });
+        let outcome =
+            self.ledger.batch(&Batch { session, seq, items: vec![item], shares: None }, &Default::default());
         self.ledger.sweep(1);
         self.ledger.check_all();
         self.committed = self.now;

@@ -12,8 +12,8 @@
 //! `docs/internals/lease-sizing.md`.
 //!
 //! A limit per minute or hour that has draws and has not changed is checked without that margin: a tenant
-//! gets no 429 until it has requested more than its burst, less one draw for each permit that faults may have
-//! let expire.
+//! gets no 429 until it has requested more than its burst, less one draw or cap of approvals for each permit
+//! that faults may have let expire.
 //!
 //! Those two rules do not cover quotas that are not keyed by tenant, routes that a node serves without a valid
 //! view, and local shares. Plans with excessive clock drift are not checked at all.
@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use config::quota::{Limit, OnQuorumLoss};
 use config::route::Access;
+use state::approvals::approval_cap;
 use state::draws::draw_size;
 use state::leader::is_prefetched;
 use state::rate_shares::share_limit;
@@ -150,7 +151,7 @@ impl FalseRejection {
             && !is_prefetched(limit)
             && draw_size(limit, 1) > 0
         {
-            return Some(requested + self.expired_permits * draw_size(limit, 1));
+            return Some(requested + self.expired_permits * draw_size(limit, 1).max(approval_cap(limit)));
         }
 
         let is_slow =

@@ -60,6 +60,7 @@ impl Fixture {
             registers: Vec::new(),
             batches: Vec::new(),
             draws: Default::default(),
+            approvals: Default::default(),
         };
         fill(&mut entry);
         self.apply(&Command::Stamped(entry));

@@ -54,6 +54,7 @@ impl MemoryLedger {
             registers: Vec::new(),
             batches: Vec::new(),
             draws: Default::default(),
+            approvals: Default::default(),
         }));
     }
 }

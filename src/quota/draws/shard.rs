@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use config::quota::Limit;
 use rustc_hash::FxHashMap;
+use state::approvals::ApprovalId;
 use state::draws::{DrawVersion, ReportPace, refill_ns, refill_pending};
-use state::ids::{ClusterTime, Key, SessionId, Tokens};
+use state::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
 use state::leader::{fills_fast, is_prefetched};
 use state::replica::{Headroom, LedgerReplica, OwnLease, ReplicaBucket};
+use state::times::REFILL_WAIT_MAX;
 use world::BootNs;
 
 use super::key_room::KeyRoom;
 use super::schedule::ReportSchedule;
-use super::{BUSY_DRAWS, BUSY_WINDOW, Draw, Drawn, Remaining};
+use super::{Approval, BUSY_DRAWS, BUSY_WINDOW, Draw, Drawn, Remaining};
 use crate::pace::Demand;
 use crate::rule::Usage;
 
@@ -24,6 +26,8 @@ struct KeyDraws {
     reported: Tokens,
     /// The version by which the oldest unreported token was drawn, and that draw's number on this node.
     oldest: (DrawVersion, u64),
+    /// The approvals that have paid some of the unreported tokens.
+    approvals: Vec<ApprovalId>,
     /// The unreported tokens go into the next report, even if it is only a partial one.
     is_urgent: bool,
     /// When a bucket that paid only for these draws would be full again.
@@ -31,6 +35,13 @@ struct KeyDraws {
     window_start: BootNs,
     window_draws: u32,
     demand: Demand,
+}
+
+#[derive(Debug)]
+struct RequestedCost {
+    id: ApprovalId,
+    key: Key,
+    cost: Tokens,
 }
 
 #[derive(Debug)]
@@ -45,6 +56,8 @@ pub struct DrawShard {
     keys: FxHashMap<Key, KeyDraws>,
     /// The keys in the report that is on its way to the ledger.
     reported_keys: Vec<Key>,
+    /// Costs whose approval was requested, and is neither spent nor void. There are only a few at a time.
+    requested: Vec<RequestedCost>,
     room: Arc<KeyRoom>,
     schedule: Arc<ReportSchedule>,
 }
@@ -52,7 +65,7 @@ pub struct DrawShard {
 /// A cost that fits into its key's draw.
 pub(super) struct CheckedDraw {
     bucket: ReplicaBucket,
-    /// The size of the key's draw.
+    /// The most unbooked tokens that the key may have.
     size: Tokens,
     /// The key has yet to be counted in the [`KeyRoom`].
     pub is_new_key: bool,
@@ -76,6 +89,7 @@ impl DrawShard {
             last_report: Default::default(),
             keys: FxHashMap::default(),
             reported_keys: Vec::new(),
+            requested: Vec::new(),
             room,
             schedule,
         }
@@ -83,22 +97,72 @@ impl DrawShard {
 
     /// Request: whether this cost could be drawn.
     pub fn can_take(&self, key: Key, cost: u32, now: BootNs) -> bool {
-        self.check(key, cost, now).is_some_and(|check| !check.is_new_key || self.room.has_room_for(key))
+        self.check(key, cost, None, now).is_some_and(|check| !check.is_new_key || self.room.has_room_for(key))
     }
 
-    /// `None` unless `cost` fits into the key's draw.
-    pub(super) fn check(&self, key: Key, cost: u32, now: BootNs) -> Option<CheckedDraw> {
+    /// `None` unless `cost` fits into the key's draw, or can be spent with the approval.
+    pub(super) fn check(
+        &self,
+        key: Key,
+        cost: u32,
+        approval: Option<Approval>,
+        now: BootNs,
+    ) -> Option<CheckedDraw> {
         if !self.is_permitted(now) {
             return None;
         }
 
         let drawn = self.keys.get(&key);
         let bucket = self.replica.bucket(key, now)?;
-        let size = self.replica.draw_limit(key, &bucket);
+        let size = match approval {
+            None => self.replica.draw_limit(key, &bucket),
+            Some(approval) if self.is_valid(approval, key) => self.replica.approval_limit(key),
+            Some(_) => return None,
+        };
         if drawn.map_or(0, KeyDraws::unbooked) + u64::from(cost) > size {
             return None;
         }
         Some(CheckedDraw { bucket, size, is_new_key: drawn.is_none() })
+    }
+
+    fn is_valid(&self, approval: Approval, key: Key) -> bool {
+        self.is_current(approval.table)
+            && self.requested.iter().any(|it| (it.id, it.key) == (approval.id, key))
+    }
+
+    /// Request: whether a decision of the leader by this table still counts.
+    pub fn is_current(&self, table: Revision) -> bool {
+        table >= self.replica.oldest_valid_table()
+    }
+
+    /// Whether the leader may approve this cost now or after a short wait, and this node could then spend it.
+    pub(super) fn may_request_approval(&self, key: Key, cost: u32, now: BootNs) -> bool {
+        let others = self.requested.iter().filter(|it| it.key == key);
+        let requested = Tokens::from(cost) + others.map(|it| it.cost).sum::<Tokens>();
+        let drawn = self.keys.get(&key);
+
+        requested <= self.replica.approval_cap(key)
+            && drawn.map_or(0, KeyDraws::unbooked) + requested <= self.replica.approval_limit(key)
+            && (drawn.is_some() || self.room.has_room_for(key))
+            && self
+                .headroom(key, OwnLease::default(), now)
+                .is_some_and(|headroom| headroom.at_most.after(REFILL_WAIT_MAX).covers(cost.into()))
+    }
+
+    pub(super) fn add_request(&mut self, id: ApprovalId, key: Key, cost: u32) {
+        self.requested.push(RequestedCost { id, key, cost: cost.into() });
+    }
+
+    /// Request: ends the request for a key's approval. Returns false if it had ended already.
+    pub fn withdraw_request(&mut self, id: ApprovalId, key: Key) -> bool {
+        let position = self.requested.iter().position(|it| (it.id, it.key) == (id, key));
+        position.map(|position| self.requested.swap_remove(position)).is_some()
+    }
+
+    /// The approvals that may still be spent, or that no report has yet.
+    pub(super) fn open_approvals(&self) -> impl Iterator<Item = ApprovalId> {
+        let spent = self.keys.values().flat_map(|drawn| &drawn.approvals).copied();
+        self.requested.iter().map(|it| it.id).chain(spent)
     }
 
     pub(super) fn is_permitted(&self, now: BootNs) -> bool {
@@ -134,11 +198,19 @@ impl DrawShard {
         } else {
             (ReportPace::Regular, size.div_ceil(2).min(2))
         };
-        // A key can leave a crowded table only once its draws are booked.
-        drawn.is_urgent |= drawn.unreported >= urgent_from || is_crowded;
+        // A key can leave a crowded table only once its draws are booked, and the leader approves only a few
+        // tokens until then.
+        drawn.is_urgent |= drawn.unreported >= urgent_from || is_crowded || draw.approval.is_some();
         let hastens_report = drawn.is_urgent && self.schedule.hasten(pace);
+        drawn.approvals.extend(draw.approval.map(|approval| approval.id));
 
-        Drawn { remaining: self.remaining_in(bucket, draw.key, draw.lease, now), is_busy, hastens_report }
+        let mut remaining = self.remaining_in(bucket, draw.key, draw.lease, now);
+        if let Some(approval) = draw.approval {
+            self.withdraw_request(approval.id, draw.key);
+            // The leader also knows what it has approved for other nodes.
+            remaining.tokens = remaining.tokens.min(approval.left.cast_signed());
+        }
+        Drawn { remaining, is_busy, hastens_report }
     }
 
     /// `None` if the replica has no bucket for the key.
@@ -191,6 +263,7 @@ impl DrawShard {
         self.session = session;
         self.until = BootNs(0);
         self.reported_keys.clear();
+        self.requested.clear();
         for (key, _) in self.keys.drain() {
             self.room.remove(key);
         }
@@ -260,6 +333,7 @@ impl KeyDraws {
             unreported: 0,
             reported: 0,
             oldest: Default::default(),
+            approvals: Vec::new(),
             is_urgent: false,
             refilled_at: now,
             window_start: now,
@@ -290,6 +364,7 @@ impl KeyDraws {
 
     fn report(&mut self) -> Tokens {
         self.is_urgent = false;
+        self.approvals.clear();
         self.reported = std::mem::take(&mut self.unreported);
         self.reported
     }

@@ -42,6 +42,7 @@ fn entry(now: BootNs) -> Stamped {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: DrawsChange::default(),
+        approvals: Default::default(),
     }
 }
 

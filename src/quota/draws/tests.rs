@@ -21,8 +21,12 @@ fn key(name: &str, value: u64) -> Key {
 }
 
 fn take(draws: &Draws, costs: &[(Key, u32)]) -> bool {
-    let wanted =
-        Vec::from_iter(costs.iter().map(|&(key, cost)| Draw { key, cost, lease: OwnLease::default() }));
+    let wanted = Vec::from_iter(costs.iter().map(|&(key, cost)| Draw {
+        key,
+        cost,
+        lease: OwnLease::default(),
+        approval: None,
+    }));
     draws.lock_for(&wanted).take_each(NOW).is_some()
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use state::draws::{DrawReport, ReportPace};
+use state::draws::{DrawReport, DrawVersion, ReportPace};
 use state::ids::SessionId;
 use state::replica::LedgerReplica;
 use state::times::{DRAWS_REPORTED_EVERY, TTL_NODE};
@@ -32,8 +32,10 @@ pub(super) struct DrawReports {
     periodic_at: BootNs,
     /// When the draws that cannot wait until then are reported.
     early_at: Option<BootNs>,
-    /// The newest constraint for which all draws were flushed.
-    flushed_constraint: u64,
+    /// The version at which all draws were last flushed for the leader.
+    flushed: DrawVersion,
+    /// The newest constraint for which a report is scheduled.
+    scheduled_constraint: u64,
 }
 
 #[derive(Debug)]
@@ -187,13 +189,25 @@ impl LeaseClient {
         }
 
         // The ledger counts a new constraint when it needs tokens back that it has set aside for draws. It
-        // can release them only after this node has reported all its draws.
+        // can release them only after this node has reported all its draws. A handover waits for the same.
         let reports = &mut self.reports;
-        let constraint = self.replica.ledger().draw_version().constraint;
-        if reports.has_permit && constraint > reports.flushed_constraint {
-            reports.flushed_constraint = constraint;
+        let ledger = self.replica.ledger();
+        let version = ledger.draw_version();
+        let is_awaited = ledger.awaited_constraint() > reports.flushed.constraint
+            || ledger.handover().is_some_and(|handover| handover.table > reports.flushed.table);
+        if reports.has_permit && is_awaited {
+            reports.flushed = version;
             draws.flush();
             return Some(ReportPace::Immediate);
+        }
+
+        // No request waits for a constraint that was set ahead of need, so its confirmation shares an entry.
+        if reports.has_permit
+            && version.constraint > reports.flushed.constraint.max(reports.scheduled_constraint)
+        {
+            reports.scheduled_constraint = version.constraint;
+            draws.flush();
+            draws.hasten(ReportPace::Fast);
         }
 
         // Urgent draws are reported at the next tick of their pace, unless an earlier report is scheduled.

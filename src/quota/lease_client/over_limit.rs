@@ -40,7 +40,9 @@ impl LeaseClient {
         let Some(state) = self.keys.get_mut(&key) else { return };
         let entry = &state.entry;
 
-        let is_enabled = self.session.cycle.is_leader_near() && !state.has_late_costs;
+        // With approvals, each of the key's few tokens goes to the next request at any node.
+        let has_approvals = self.draws.approval_gate.is_open(now) && self.replica.approval_cap(key) > 0;
+        let is_enabled = self.session.cycle.is_leader_near() && !state.has_late_costs && !has_approvals;
         let level = if is_enabled { recovery_level(&entry.limit(), self.gateways) } else { None };
         entry.over_limit.set_recovery_level(level);
 

@@ -330,9 +330,14 @@ impl State {
         let queued = self.shared.ledger.report_draws(report, pace);
 
         let clock = Arc::clone(&self.shared.world.clock);
+        let draws = Arc::clone(&self.shared.draws);
         self.tasks.spawn(async move {
+            let sent = clock.boot();
             tokio::select! { biased;
-                queued = queued => if queued.is_err() { drop(myself.cast(Msg::ReportFailed)) },
+                queued = queued => match queued {
+                    Ok(()) => draws.approval_gate.record_round_trip(sent, clock.boot()),
+                    Err(_) => drop(myself.cast(Msg::ReportFailed)),
+                },
                 () = clock.sleep(FAILOVER_MAX) => {}
             }
         });

@@ -9,7 +9,7 @@ use world::BootNs;
 
 use super::actor::Msg;
 use super::{LateCosts, QuotaManager};
-use crate::draws::{Draw, Drawn};
+use crate::draws::{Approval, Draw, Drawn};
 use crate::entry::Entry;
 use crate::reservation::Reservation;
 use crate::rule::{Admission, Charge, QuotaStatus, QuotaStatuses};
@@ -18,24 +18,25 @@ impl QuotaManager {
     /// Draws the charges at the ascending indexes `to_draw`, and commits `reservation`, which has the others.
     /// `None` if either fails.
     ///
-    /// - `entry_of`: the entry of the charge at an index, if this node has one.
+    /// - `payer_of`: for the charge at an index, this node's entry and the leader's approval, if it has them.
     pub(super) fn admit_with_draws<'a>(
         &self,
         charges: &[Charge],
         to_draw: &[usize],
         mut reservation: Reservation<impl Deref<Target = Entry>>,
-        entry_of: &dyn Fn(usize) -> Option<&'a Arc<Entry>>,
+        payer_of: &dyn Fn(usize) -> (Option<&'a Arc<Entry>>, Option<Approval>),
     ) -> Option<Admission> {
         let mut wanted: SmallVec<Draw, 3> = SmallVec::new();
         for index in to_draw {
             let charge = &charges[*index];
-            let lease = match entry_of(*index) {
+            let (entry, approval) = payer_of(*index);
+            let lease = match entry {
                 Some(entry) if entry.may_pay_unleased(charge) => entry.count.lease(false),
                 None if !charge.is_late => OwnLease::default(),
                 // A draw cannot hold the reservation of a late cost, or overtake a debt.
                 _ => return None,
             };
-            wanted.push(Draw { key: charge.key, cost: charge.cost, lease });
+            wanted.push(Draw { key: charge.key, cost: charge.cost, lease, approval });
         }
 
         // The clock is read after the last reservation, and under the locks: this is the instant of the
@@ -68,7 +69,7 @@ impl QuotaManager {
         for (index, charge) in charges.iter().enumerate() {
             self.shared.counts_of(&charge.quota).admitted();
             let drawn = drawn_by_index.next_if(|(next, _)| **next == index).map(|(_, drawn)| drawn);
-            let status = self.record_payment(charge, entry_of(index), drawn, at);
+            let status = self.record_payment(charge, payer_of(index).0, drawn, at);
             statuses.push(status.after_paying(charge.cost));
         }
         Some(Admission { at, statuses, paid_by_local_share, unleased, late })

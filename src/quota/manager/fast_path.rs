@@ -7,7 +7,9 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use world::BootNs;
 
+use super::approval::ApprovedCosts;
 use super::{LateCosts, QuotaManager, exceeded};
+use crate::draws::Approval;
 use crate::entry::{Counts, Entry};
 use crate::reservation::Reservation;
 use crate::rule::{Admission, Charge, ChargeIndexes, QuotaError, QuotaStatuses, Violation};
@@ -17,6 +19,7 @@ struct ChargedKey<'a> {
     charge: &'a Charge,
     entry: Option<&'a Arc<Entry>>,
     uses_rate_share: bool,
+    approval: Option<Approval>,
 }
 
 impl ChargedKey<'_> {
@@ -46,10 +49,12 @@ impl QuotaManager {
     /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one
     /// clock read. `None` if the request has to wait.
     ///
+    /// - `approved`: the costs that the leader has approved for this request.
     /// - `count_rejection`: increments the counter of rejections.
     pub(super) fn try_fast_path(
         &self,
         charges: &[Charge],
+        approved: Option<&ApprovedCosts<'_>>,
         count_rejection: fn(&Counts),
     ) -> Option<Result<Admission, QuotaError>> {
         let entries = self.shared.entries.pin();
@@ -58,7 +63,8 @@ impl QuotaManager {
             let entry = entries.get(&charge.key);
             let uses_rate_share =
                 entry.is_some_and(|entry| entry.rate_share.is_open() && entry.may_pay_unleased(charge));
-            keys.push(ChargedKey { charge, entry, uses_rate_share });
+            let approval = approved.and_then(|approved| approved.of(charge.key));
+            keys.push(ChargedKey { charge, entry, uses_rate_share, approval });
         }
 
         let decision = self.try_pay(charges, &mut keys, count_rejection);
@@ -97,14 +103,14 @@ impl QuotaManager {
 
     /// Until when draws and rate shares belong to the effective limits. `None` if the actor has to process
     /// new limits first.
-    fn limits_valid_until(&self) -> Option<BootNs> {
+    pub(super) fn limits_valid_until(&self) -> Option<BootNs> {
         // Read the view lease first: it must not belong to a later view than the limits do.
         let until = self.shared.ledger.view_lease()?;
         let are_limits_applied = Arc::ptr_eq(&self.shared.views.borrow().limits, &self.shared.limits.load());
         if are_limits_applied { Some(until) } else { None }
     }
 
-    /// Pays each charge from its key's rate share, its lease or a draw. `None` if the request has to wait.
+    /// Pays each charge from its key's rate share, its lease, a draw or an approval. `None` if the request has to wait.
     ///
     /// - `valid_until`: from [`QuotaManager::limits_valid_until`]. Without it, no rate share is used.
     fn pay(
@@ -118,7 +124,11 @@ impl QuotaManager {
         let mut lacking = ChargeIndexes::new();
         let mut unleased = ChargeIndexes::new();
         let mut must_wait = false;
-        for (index, &ChargedKey { charge, entry, uses_rate_share }) in keys.iter().enumerate() {
+        for (index, &ChargedKey { charge, entry, uses_rate_share, approval }) in keys.iter().enumerate() {
+            if approval.is_some() {
+                lacking.push(index);
+                continue;
+            }
             if uses_rate_share
                 && let Some(entry) = entry
                 && let Some(until) = valid_until
@@ -155,7 +165,8 @@ impl QuotaManager {
             for &index in &lacking {
                 reservation.mark_unleased(index, until);
             }
-            return self.admit_with_draws(charges, &lacking, reservation, &|index| keys[index].entry).map(Ok);
+            let payer_of = |index: usize| (keys[index].entry, keys[index].approval);
+            return self.admit_with_draws(charges, &lacking, reservation, &payer_of).map(Ok);
         }
 
         // The clock is read after the last reservation. This is the instant of the admission.
@@ -185,7 +196,9 @@ impl QuotaManager {
             return None;
         }
 
-        self.reject_from_cache(lacking.iter().filter_map(|&index| keys[index].with_entry()), count_rejection)
+        // The leader may have rejected another request just after it approved this one.
+        let unapproved = lacking.iter().map(|&index| &keys[index]).filter(|key| key.approval.is_none());
+        self.reject_from_cache(unapproved.filter_map(ChargedKey::with_entry), count_rejection)
     }
 
     fn reject_from_cache<'a>(

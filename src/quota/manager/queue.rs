@@ -142,7 +142,7 @@ impl QuotaManager {
         charges: &[Charge],
         received: Instant,
     ) -> Result<Admission, QuotaError> {
-        match self.try_fast_path(charges, |_| {}) {
+        match self.try_fast_path(charges, None, |_| {}) {
             Some(decision) => decision,
             None => self.wait(tenant, charges, received).await,
         }

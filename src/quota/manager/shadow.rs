@@ -62,7 +62,7 @@ impl QuotaManager {
         let mut admission = ShadowAdmission::default();
         let mut tasks = Vec::new();
         for (index, charge) in charges.iter().enumerate() {
-            let decision = match self.try_fast_path(slice::from_ref(charge), Counts::shadow_rejected) {
+            let decision = match self.try_fast_path(slice::from_ref(charge), None, Counts::shadow_rejected) {
                 Some(Ok(paid)) if paid.late.is_none() => continue,
                 Some(Ok(paid)) => Arc::new(Mutex::new(Decision::Admitted(paid.late))),
                 Some(Err(_)) => Arc::new(Mutex::new(Decision::Rejected)),

@@ -1,4 +1,4 @@
-//! Requests that lack tokens: they wait for the actor's verdict, and then commit the tokens themselves.
+//! Requests that lack tokens: they wait for the leader's approval or the actor's verdict, and then commit the tokens themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use world::{BootNs, HISTORY};
 
 use super::actor::Msg;
+use super::approval::ApprovedCosts;
 use super::{LateCosts, QuotaManager, exceeded};
 use crate::entry::{Counts, Entry, token_refill_time};
 use crate::lease_client::{Payment, Verdict};
@@ -24,7 +25,8 @@ const ACTOR_LATE_MAX: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 
-/// Tokens that are reserved for a request on all its keys. Commit or drop it without waiting in between.
+/// Tokens that are reserved or approved for a request on all its keys. Commit or drop it without waiting in
+/// between.
 ///
 /// Dropping it returns the tokens, except those of a local share.
 #[derive(Debug)]
@@ -32,25 +34,41 @@ const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 pub struct PendingAdmission<'a> {
     manager: &'a QuotaManager,
     charges: &'a [Charge],
-    reservation: Reservation<Arc<Entry>>,
-    /// The charges that are drawn at the commit.
-    to_draw: ChargeIndexes,
+    tokens: PendingTokens<'a>,
+}
+
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to each waiting request")]
+enum PendingTokens<'a> {
+    /// By the actor, except for the charges at these indexes, which are drawn at the commit.
+    Reserved(Reservation<Arc<Entry>>, ChargeIndexes),
+    /// The other charges are paid at the commit, like those of a new request.
+    Approved(ApprovedCosts<'a>),
 }
 
 impl PendingAdmission<'_> {
     /// Whether a drop would waste tokens. Such a reservation may be kept during a wait.
     pub fn has_local_shares(&self) -> bool {
-        !self.reservation.paid_by_local_share().is_empty()
+        match &self.tokens {
+            PendingTokens::Reserved(reservation, _) => !reservation.paid_by_local_share().is_empty(),
+            PendingTokens::Approved(_) => false,
+        }
     }
 
-    /// Admits the request. `None` if a lease has expired or a draw was used up since the reservation; the
-    /// request can try again.
+    /// Admits the request. `None` if a lease has expired, a draw was used up or an approval is void since the
+    /// reservation; the request can try again.
     pub fn commit(self) -> Option<Admission> {
-        let Self { manager, charges, reservation, to_draw } = self;
+        let Self { manager, charges, tokens } = self;
+        let (reservation, to_draw) = match tokens {
+            PendingTokens::Reserved(reservation, to_draw) => (reservation, to_draw),
+            PendingTokens::Approved(approved) => {
+                return manager.try_fast_path(charges, Some(&approved), |_| {})?.ok();
+            }
+        };
         if !to_draw.is_empty() {
             let entries = manager.shared.entries.pin();
-            return manager
-                .admit_with_draws(charges, &to_draw, reservation, &|index| entries.get(&charges[index].key));
+            let payer_of = |index: usize| (entries.get(&charges[index].key), None);
+            return manager.admit_with_draws(charges, &to_draw, reservation, &payer_of);
         }
 
         let paid_by_local_share = reservation.paid_by_local_share().clone();
@@ -104,7 +122,8 @@ impl QuotaManager {
         Err(undecided(charges, None))
     }
 
-    /// Sends the request to the actor, and waits for its verdict until `deadline`.
+    /// Requests an approval or, failing that, sends the request to the actor and waits for its verdict until
+    /// `deadline`.
     async fn reserve<'a>(
         &'a self,
         tenant: Option<&TenantId>,
@@ -113,11 +132,15 @@ impl QuotaManager {
         received: Instant,
         deadline: Instant,
     ) -> Result<PendingAdmission<'a>, QuotaError> {
-        let pending =
-            |reservation, to_draw| PendingAdmission { manager: self, charges, reservation, to_draw };
+        let pending = |tokens| PendingAdmission { manager: self, charges, tokens };
         let Some(first) = charges.first() else {
-            return Ok(pending(Reservation::default(), ChargeIndexes::new()));
+            return Ok(pending(PendingTokens::Reserved(Reservation::default(), ChargeIndexes::new())));
         };
+        if payment == Payment::Any
+            && let Some(approved) = self.request_approval(tenant, charges).await?
+        {
+            return Ok(pending(PendingTokens::Approved(approved)));
+        }
 
         // The permit travels with the message, because a cancelled request's message stays in the mailbox.
         let permit = self.shared.waiters.try_acquire(tenant, first).ok_or(QuotaError::Overloaded)?;
@@ -141,7 +164,9 @@ impl QuotaManager {
         };
 
         match verdict {
-            Verdict::Ready(reservation, to_draw) => Ok(pending(reservation, to_draw)),
+            Verdict::Ready(reservation, to_draw) => {
+                Ok(pending(PendingTokens::Reserved(reservation, to_draw)))
+            }
             Verdict::Over(rejected) => {
                 let violation = |(index, retry_after): (usize, Duration)| Violation {
                     status: self.status(&charges[index]).after_rejecting(&charges[index]),

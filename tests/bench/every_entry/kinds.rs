@@ -64,7 +64,8 @@ pub fn of(command: &Command) -> Vec<&'static str> {
 }
 
 fn of_stamped(stamped: &Stamped) -> Vec<&'static str> {
-    let Stamped { term: _, stamp: _, document, tenants, accounts, registers, batches, draws } = stamped;
+    let Stamped { term: _, stamp: _, document, tenants, accounts, registers, batches, draws, approvals } =
+        stamped;
 
     let mut kinds = Vec::from_iter(tenants.as_ref().map(Variant::name));
     if let Some(change) = accounts {
@@ -78,7 +79,7 @@ fn of_stamped(stamped: &Stamped) -> Vec<&'static str> {
         batches.iter().any(|batch| !batch.items.is_empty()),
         stamped.has_shares(),
         !draws.reports.is_empty(),
-        !draws.constrained.is_empty(),
+        !draws.constrained.is_empty() || !approvals.constrained.is_empty(),
     ];
     for (part, is_present) in PARTS.into_iter().zip(has_parts) {
         if is_present {

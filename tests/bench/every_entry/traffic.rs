@@ -4,6 +4,7 @@ use config::ids::RouteName;
 use state::accounts::{
     AccountCommand, CalendarChange, CalendarJump, KeyedReport, LocalReport, Registration, ReportItem,
 };
+use state::approvals::ApprovalsChange;
 use state::blob::Blob;
 use state::command::{Batch, Command, Item, Outcome, Register, Stamped};
 use state::draws::{DrawReport, DrawsChange};
@@ -67,9 +68,13 @@ impl Gateway {
             synced: bench.large.state.ledger().draw_version(),
             is_last: false,
             draws: keys.iter().map(|key| (*key, 3)).collect(),
+            settled: Default::default(),
         };
         let draws = DrawsChange { reports: vec![report], constrained: constrained.to_vec() };
-        bench.measure(name, &Command::Stamped(Stamped { draws, ..bench.large.empty_entry() }));
+        // A leader constrains at most 128 keys ahead of need.
+        let constrained = constrained.iter().copied().take(128).collect();
+        let approvals = ApprovalsChange { constrained, ..ApprovalsChange::default() };
+        bench.measure(name, &Command::Stamped(Stamped { draws, approvals, ..bench.large.empty_entry() }));
     }
 
     fn request_leases(&mut self, bench: &mut Bench, keys: &[Key]) {

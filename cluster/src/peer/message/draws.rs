@@ -1,6 +1,7 @@
-//! The messages about draws.
+//! The messages about draws and approvals.
 
 use serde::{Deserialize, Serialize};
+use state::approvals::ApprovalReply;
 use state::lease::{LeaseError, LeaseResponse};
 
 use super::quota::LeaseErrorV1;
@@ -8,6 +9,8 @@ use super::rate_shares::LeaseResponseV2;
 
 /// Whether the leader has queued a report.
 pub(crate) type DrawResponseV1 = Result<(), LeaseErrorV1>;
+
+pub(crate) type ApprovalResponseV1 = Result<ApprovalReply, LeaseErrorV1>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeaseResponseV3 {

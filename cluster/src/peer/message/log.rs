@@ -6,6 +6,7 @@ use config::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
 use state::accounts::AccountsChange;
+use state::approvals::ApprovalsChange;
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
 use state::certificates::CertificateChange;
@@ -130,6 +131,8 @@ pub enum CommandV1 {
     Draws(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>, DrawsChange),
     /// [`Command::PurgeCache`].
     PurgeCache(Arc<CachePurge>),
+    /// As `Draws`, with what concerns the leader's approvals.
+    Approvals(StampedV1, Option<AccountsChange>, Vec<Option<ShareBatch>>, DrawsChange, ApprovalsChange),
 }
 
 /// [`MemberChange`].
@@ -283,6 +286,13 @@ impl From<MemberChangeV1> for MemberChange {
 impl From<&Command> for CommandV1 {
     fn from(command: &Command) -> Self {
         match command {
+            Command::Stamped(stamped) if !stamped.approvals.is_empty() => Self::Approvals(
+                stamped.into(),
+                stamped.accounts.clone(),
+                shares_of(stamped),
+                stamped.draws.clone(),
+                stamped.approvals.clone(),
+            ),
             Command::Stamped(stamped) if !stamped.draws.is_empty() => Self::Draws(
                 stamped.into(),
                 stamped.accounts.clone(),
@@ -359,6 +369,9 @@ impl TryFrom<CommandV1> for Command {
             CommandV1::Draws(stamped, accounts, shares, draws) => {
                 Self::Stamped(Stamped { accounts, draws, ..with_shares(stamped, shares) })
             }
+            CommandV1::Approvals(stamped, accounts, shares, draws, approvals) => {
+                Self::Stamped(Stamped { accounts, draws, approvals, ..with_shares(stamped, shares) })
+            }
             CommandV1::Noted(stamped, note) => {
                 let mut stamped = Stamped::from(stamped);
                 if let Some(document) = &mut stamped.document {
@@ -418,6 +431,7 @@ impl From<StampedV1> for Stamped {
                 .collect(),
             batches: stamped.batches.into_iter().map(Batch::from).collect(),
             draws: DrawsChange::default(),
+            approvals: ApprovalsChange::default(),
         }
     }
 }

@@ -66,6 +66,7 @@ fn content(keys: u64) -> Content {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: Default::default(),
+        approvals: Default::default(),
     };
 
     let own = Tenant {
@@ -250,6 +251,7 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
             accounts: None,
             registers: Vec::new(),
             draws: Default::default(),
+            approvals: Default::default(),
             batches: vec![Batch {
                 shares: None,
                 session: state::ids::SessionId(1),
@@ -305,6 +307,7 @@ fn notes_trials_and_the_protocol_round_trip() {
         registers,
         batches,
         draws: Default::default(),
+        approvals: Default::default(),
     };
     content.state.apply(9, 1, &Command::Stamped(stamped));
 
@@ -385,6 +388,7 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: Default::default(),
+        approvals: Default::default(),
     };
 
     state.apply(1_001, 1, &Command::Stamped(stamped));

@@ -1,4 +1,5 @@
-//! Tokens that a key may have left, but that the ledger cannot grant until every node has released its draw.
+//! Tokens that a key may have left, but that the ledger cannot grant until every node has released its draw, or
+//! has confirmed the handover.
 //!
 //! A request that lacks only such tokens waits or gets 503, because it may be within its limit. That ends
 //! when the permit of a failed node expires: its tokens then count as spent, and the request gets 429.
@@ -22,8 +23,16 @@ impl Sizing<'_> {
         }
 
         let low_level = (level.set_aside * 3 / 2).min(level.limit.burst / 2);
-        let is_low = level.central < signed(low_level) || level.grantable() < lacking;
-        if is_low && self.shadow(key).is_some_and(|shadow| shadow.bucket.constraint.is_none()) {
+        let is_awaited = level.grantable() < lacking;
+        let awaited_constraint = self.state.ledger().awaited_constraint();
+        let Some(shadow) = self.shadow(key) else { return };
+
+        let must_constrain = match &shadow.bucket.constraint {
+            // Nodes take their time to confirm a constraint that was set ahead of need, unless it is repeated.
+            Some(constraint) => is_awaited && constraint.number > awaited_constraint,
+            None => is_awaited || level.central < signed(low_level),
+        };
+        if must_constrain {
             self.constrained.insert(key);
         }
     }
@@ -58,7 +67,7 @@ impl Sizing<'_> {
         let constraint_number = constraint.map_or(u64::MAX, |constraint| constraint.number);
         let expects_release = constrained_ns < RELEASED_WITHIN_NS
             && self.state.ledger().permits().expects_release(constraint_number, self.stamp);
-        if !expects_release {
+        if !expects_release && !self.approvals.expects_handover(self.state.ledger(), self.stamp) {
             return Some(RetryAdvice { retry_after_ns: UNDECIDED_RETRY_NS, hold: false });
         }
 

@@ -41,7 +41,8 @@ impl RecordedEntry {
 /// FNV-1a of the debug output, so it also changes if a variant or a field is renamed.
 fn hash(outcome: &Outcome) -> u32 {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    format!("{outcome:?}").bytes().fold(0x811c_9dc5, step)
+    // The recordings lack this field, and none of their entries begins a handover.
+    format!("{outcome:?}").replace(", handover: None", "").bytes().fold(0x811c_9dc5, step)
 }
 
 fn logs() -> BTreeSet<PathBuf> {

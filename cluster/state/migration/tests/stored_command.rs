@@ -124,5 +124,6 @@ fn stamped(entry: StampedV1, note: Option<Arc<RevisionNote>>, shares: Vec<Option
         registers: entry.registers.into_iter().map(|(node, nonce)| Register { node, nonce }).collect(),
         batches: entry.batches.into_iter().map(batch).collect(),
         draws: DrawsChange::default(),
+        approvals: Default::default(),
     }
 }

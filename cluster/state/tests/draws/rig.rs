@@ -43,7 +43,14 @@ impl Rig {
         let ledger = self.cluster.state.ledger();
         let session = self.sessions[node];
         let seq = ledger.permits().last_report(session) + 1;
-        DrawReport { session, seq, synced: ledger.draw_version(), is_last: false, draws: draws.to_vec() }
+        DrawReport {
+            session,
+            seq,
+            synced: ledger.draw_version(),
+            is_last: false,
+            draws: draws.to_vec(),
+            settled: Default::default(),
+        }
     }
 
     pub fn commit(&mut self, reports: Vec<DrawReport>) {

@@ -1,11 +1,15 @@
-//! The model check for draws, over the real `Ledger` and `LedgerReplica`.
+//! The model check for draws and approvals, over the real `Ledger`, `LedgerReplica` and `Approvals`.
 //!
 //! No event is forced. So in every search, a report can be lost, late or resent, a replica can lag for any
 //! time, and a node can crash or pause. Each search adds a few other events, because all of them together
 //! have too many states. Random walks cover that combination.
+//!
+//! It has one key. A request with several limits affects each like a request of its own, except that another key
+//! can make its approval void at any time, which is the event `CancelApproval`. An overrun is paid by a lease.
 
 mod holder;
 mod ideal;
+mod leader;
 mod log;
 mod model;
 mod node;
@@ -66,6 +70,12 @@ const ONE_NODE: Bounds = Bounds {
     lease_requests: 0,
     share_requests: 0,
     stalls: 0,
+    starts_with_approvals: false,
+    approvals: 0,
+    cancellations: 0,
+    elections: 0,
+    leader_lags: 0,
+    proposals: 0,
 };
 const TWO_NODES: Bounds = Bounds { nodes: 2, permits: 2, ..ONE_NODE };
 
@@ -119,6 +129,32 @@ const SWITCH: Bounds = Bounds {
     share_requests: 1,
     ..ONE_NODE
 };
+
+/// Under `limit(1, 6)`, a draw has 1 token, and the leader approves 2.
+const APPROVALS: Bounds = Bounds { starts_with_approvals: true, approvals: 2, reports: 2, ..ONE_NODE };
+const APPROVED_LAST_TOKENS: Bounds = Bounds {
+    has_partial_and_last_reports: true,
+    approvals: 3,
+    cancellations: 1,
+    constraints: 1,
+    ..APPROVALS
+};
+const APPROVED_FOR_TWO: Bounds = Bounds { nodes: 2, permits: 2, drains: 0, reports: 3, ..APPROVALS };
+const GRANT_IN_FLIGHT: Bounds = Bounds { drains: 0, proposals: 1, leader_lags: 1, ..APPROVALS };
+const TWO_TERMS: Bounds = Bounds { elections: 1, leader_lags: 1, approvals: 3, ..APPROVALS };
+/// Under `limit(1, 3)`, there are no draws, and the leader approves 1 token.
+const THREE_TERMS: Bounds =
+    Bounds { limit: limit(1, 3), nodes: 2, permits: 2, elections: 2, approvals: 4, drains: 0, ..APPROVALS };
+const APPROVED_BEFORE_CRASH: Bounds = Bounds { limit: limit(1, 9), ticks: 3, reports: 1, ..APPROVALS };
+const APPROVED_BEFORE_LOWERING: Bounds = Bounds {
+    limit: limit(1, 9),
+    later_limits: &[Some(limit(1, 3)), Some(limit(1, 9))],
+    leader_lags: 1,
+    ..APPROVALS
+};
+const APPROVALS_AND_SHARES: Bounds =
+    Bounds { limit: limit(4, 32), ticks: 1, reports: 1, share_requests: 1, lease_requests: 1, ..APPROVALS };
+const UPGRADE: Bounds = Bounds { starts_with_approvals: false, elections: 1, reports: 3, ..APPROVALS };
 
 // A different state count means that the model or the ledger has changed. Check that this is intended before
 // updating it.
@@ -219,6 +255,72 @@ fn the_switch_from_allowances_never_admits_too_much() {
 }
 
 #[test]
+fn approvals_of_the_last_tokens_never_admit_too_much() {
+    assert_eq!(search(&APPROVED_LAST_TOKENS), Ok(0));
+}
+
+#[test]
+fn approvals_for_two_nodes_never_admit_too_much() {
+    assert_eq!(search(&APPROVED_FOR_TWO), Ok(0));
+}
+
+#[test]
+fn approvals_beside_a_grant_in_flight_never_admit_too_much() {
+    assert_eq!(search(&GRANT_IN_FLIGHT), Ok(0));
+}
+
+#[test]
+fn a_deposed_leader_that_keeps_approving_never_admits_too_much() {
+    assert_eq!(search(&TWO_TERMS), Ok(0));
+}
+
+#[test]
+fn two_deposed_leaders_never_admit_too_much() {
+    assert_eq!(search(&THREE_TERMS), Ok(0));
+}
+
+#[test]
+fn approvals_for_a_node_that_crashes_or_pauses_never_admit_too_much() {
+    assert_eq!(search(&APPROVED_BEFORE_CRASH), Ok(0));
+}
+
+#[test]
+fn approvals_across_a_lowered_and_raised_burst_never_admit_too_much() {
+    assert_eq!(search(&APPROVED_BEFORE_LOWERING), Ok(0));
+}
+
+#[test]
+fn approvals_beside_a_lease_and_a_rate_share_never_admit_too_much() {
+    assert_eq!(search(&APPROVALS_AND_SHARES), Ok(0));
+}
+
+#[test]
+fn the_switch_to_approvals_never_admits_too_much() {
+    assert_eq!(search(&UPGRADE), Ok(0));
+}
+
+#[test]
+fn the_search_detects_each_disabled_rule_of_approvals() {
+    let controls = [
+        (
+            Rule::ApprovalsAreCapped,
+            Bounds { limit: limit(1, 3), nodes: 2, permits: 2, elections: 1, ..APPROVALS },
+        ),
+        (Rule::ApprovalLeavesSetAside, Bounds { drains: 1, ..APPROVED_FOR_TWO }),
+        (Rule::DrawLeavesCap, Bounds { drains: 1, ..APPROVED_FOR_TWO }),
+        (Rule::GrantLeavesApprovals, APPROVALS),
+        (Rule::GrantStopsApprovals, GRANT_IN_FLIGHT),
+        (Rule::ApprovalNeedsHandover, Bounds { drains: 1, ..THREE_TERMS }),
+        (Rule::HandoverLeavesCap, TWO_TERMS),
+        (Rule::NewerTableVoidsApproval, TWO_TERMS),
+        (Rule::NodeSpendsAreCapped, APPROVED_BEFORE_CRASH),
+        (Rule::ExpiredPermitCostsCap, APPROVED_BEFORE_CRASH),
+    ];
+    let missed = controls.iter().filter(|(rule, bounds)| without(*rule, || search(bounds)).is_ok());
+    assert_eq!(missed.map(|(rule, _)| *rule).collect::<Vec<_>>(), []);
+}
+
+#[test]
 fn the_search_detects_each_disabled_rule() {
     for (rule, bounds) in [
         (Rule::GrantLeavesSetAside, LAST_TOKENS),
@@ -254,8 +356,14 @@ fn large_bounds() -> impl Strategy<Value = Bounds> {
         lease_requests: 8,
         share_requests: 6,
         stalls: 2,
+        starts_with_approvals: !starts_with_allowances && burst % 4 != 0,
+        approvals: 40,
+        cancellations: 4,
+        elections: 3,
+        leader_lags: 3,
+        proposals: 3,
     };
-    (1..=5_usize, 6..=48_u64, prop_oneof![Just(0), 1..=CHANGES.len()], any::<bool>()).prop_map(bounds)
+    (1..=5_usize, 3..=48_u64, prop_oneof![Just(0), 1..=CHANGES.len()], any::<bool>()).prop_map(bounds)
 }
 
 proptest! {

@@ -140,7 +140,7 @@ impl Model {
 
     fn apply(&mut self, batch: &Batch) -> BatchOutcome {
         self.ledger.advance_time(ClusterTime(self.nodes.now - self.nodes.lag));
-        let outcome = self.ledger.batch(batch);
+        let outcome = self.ledger.batch(batch, &Default::default());
         self.ledger.sweep(1);
         self.ledger.check_all();
         outcome

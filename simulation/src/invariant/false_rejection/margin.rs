@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::approvals::approval_cap;
 use state::draws::{draw_size, refill_pending, refill_within};
 use state::rate_shares::share_limit;
 use state::times::{DRAWS_REPORTED_EVERY, HOLD_MAX, TICK, ns};
@@ -66,8 +67,8 @@ impl Margin<'_> {
             && wait.is_none_or(|wait| wait >= WAIT_MIN)
     }
 
-    /// What the failure of one node costs: its draw, its lease and its rate share. Source: `draws.md`,
-    /// `lease-sizing.md` and `rate-shares.md`.
+    /// What the failure of one node costs: its draw or approvals, its lease and its rate share. Source:
+    /// `draws.md`, `approvals.md`, `lease-sizing.md` and `rate-shares.md`.
     ///
     /// - `peak`: the most tokens that were requested within [`DEMAND_WINDOW_NS`].
     pub fn lost_with_node(&self, peak: u64) -> u64 {
@@ -80,7 +81,7 @@ impl Margin<'_> {
         } else {
             0
         };
-        draw_size(limit, 1) + lease + share
+        draw_size(limit, 1).max(approval_cap(limit)) + lease + share
     }
 
     /// A request waits for the recall of other nodes' leases, unless its key is over its limit. Source:

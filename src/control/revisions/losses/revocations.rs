@@ -92,6 +92,7 @@ mod tests {
                 registers: Vec::new(),
                 batches: Vec::new(),
                 draws: Default::default(),
+                approvals: Default::default(),
             })
         }));
         let revoked = RevocationTarget { issuer: IssuerName::parse("old").ok(), scope: RevocationScope::All };

@@ -65,6 +65,7 @@ impl Cluster {
             registers: Vec::new(),
             batches: Vec::new(),
             draws: Default::default(),
+            approvals: Default::default(),
         };
         fill(&mut entry);
         self.apply(&Command::Stamped(entry));

@@ -74,6 +74,7 @@ impl Harness {
             registers,
             batches,
             draws: Default::default(),
+            approvals: Default::default(),
         };
         state.apply(2, TERM, &Command::Stamped(first));
 

@@ -333,7 +333,14 @@ fn a_whole_limit_continues_from_the_level_of_the_replica() {
     let mut ledger = TestLedger::new(vec![quota]);
     for (seq, draws) in [(1, Vec::new()), (2, vec![(key, 7)])] {
         let synced = bench.lease_client.replica.ledger().draw_version();
-        let report = DrawReport { session: TestLedger::SESSION, seq, synced, is_last: false, draws };
+        let report = DrawReport {
+            session: TestLedger::SESSION,
+            seq,
+            synced,
+            is_last: false,
+            draws,
+            settled: Default::default(),
+        };
         bench.lease_client.replica = ledger.book(report, bench.now);
     }
     bench.pass(90 * SECOND);

@@ -15,7 +15,14 @@ fn draws_keep_their_bytes() {
     let mut released = Released::section_of(MESSAGES, "draws");
     let key = Key { limit: LimitId(5), tenant: 6, value: 7 };
     let synced = DrawVersion { constraint: 3, table: Revision(4) };
-    let report = DrawReport { session: SessionId(1), seq: 2, synced, is_last: false, draws: vec![(key, 8)] };
+    let report = DrawReport {
+        session: SessionId(1),
+        seq: 2,
+        synced,
+        is_last: false,
+        draws: vec![(key, 8)],
+        settled: Default::default(),
+    };
     released.check((report.clone(), ReportPace::Regular));
 
     let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };

@@ -4,6 +4,7 @@
 use config::quota::Limit;
 
 use super::{HALVES, KEY, VALID_TICKS, halves_per_tick};
+use crate::approvals::TokensByKey;
 use crate::command::{Batch, BatchOutcome};
 use crate::ids::{ClusterTime, LeaseId, SessionId, Tokens};
 use crate::ledger::Ledger;
@@ -87,13 +88,13 @@ impl Holder {
         tokens
     }
 
-    pub fn request_lease(&mut self, ledger: &mut Ledger, request: Request) {
+    pub fn request_lease(&mut self, ledger: &mut Ledger, request: Request, approved: &TokensByKey) {
         if request == Request::Return {
             self.held = 0;
         }
         let max = if request == Request::Acquire { u64::MAX } else { 0 };
         let items = vec![item(KEY, self.lid, self.held, self.spent, max, ns(TTL))];
-        let outcome = ledger.batch(&Batch { items, ..self.empty_batch(ledger) });
+        let outcome = ledger.batch(&Batch { items, ..self.empty_batch(ledger) }, approved);
         let BatchOutcome::Applied(outcomes, _) = outcome else { panic!("unexpected {outcome:?}") };
 
         let outcome = &outcomes[0];
@@ -108,7 +109,7 @@ impl Holder {
         self.lease_ticks = if self.has_lease() { VALID_TICKS } else { 0 };
     }
 
-    pub fn request_share(&mut self, ledger: &mut Ledger, request: Request) {
+    pub fn request_share(&mut self, ledger: &mut Ledger, request: Request, approved: &TokensByKey) {
         let mut items = Vec::new();
         if request != Request::Renew {
             let spent = self.share.take().map_or(0, |share| share.limit.burst - share.level_halves / HALVES);
@@ -116,7 +117,7 @@ impl Holder {
             items.push(ShareItem { key: KEY, spent, parts });
         }
         let shares = Some(ShareBatch { ttl_ns: ns(TTL), items });
-        let outcome = ledger.batch(&Batch { shares, ..self.empty_batch(ledger) });
+        let outcome = ledger.batch(&Batch { shares, ..self.empty_batch(ledger) }, approved);
         let BatchOutcome::Applied(_, Some(outcome)) = outcome else { panic!("unexpected {outcome:?}") };
 
         let group_since = outcome.group.since;

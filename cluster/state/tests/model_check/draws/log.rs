@@ -10,6 +10,7 @@ use config::quota::Limit;
 use super::holder::{Holder, Request};
 use super::node::ReplicaReading;
 use super::{KEY, hash};
+use crate::approvals::TokensByKey;
 use crate::digest::Digester;
 use crate::draws::{DrawReport, DrawsChange};
 use crate::ids::{ClusterTime, SessionId, Tokens};
@@ -22,9 +23,11 @@ pub enum Entry {
     Report(DrawReport),
     Constrain,
     /// The session leases all that the ledger grants, spends it and reports it.
-    Drain(SessionId),
-    Lease(Holder, Request),
-    Share(Holder, Request),
+    /// Like the next two, it names the leader's approvals.
+    Drain(SessionId, TokensByKey),
+    Lease(Holder, Request, TokensByKey),
+    Share(Holder, Request, TokensByKey),
+    Handover,
     /// `None` removes the quota.
     SetLimit(Option<Limit>),
     EnableDraws,
@@ -93,14 +96,19 @@ fn apply(ledger: &mut Ledger, stamp: ClusterTime, entry: Entry) -> EntryOutcome 
         Entry::Empty => {}
         Entry::Report(report) => draws.reports.push(report),
         Entry::Constrain => draws.constrained.push(KEY),
-        Entry::Drain(session) => outcome.drained = drain(ledger, session),
-        Entry::Lease(holder, request) => outcome.holder.insert(holder).request_lease(ledger, request),
-        Entry::Share(holder, request) => outcome.holder.insert(holder).request_share(ledger, request),
+        Entry::Drain(session, approved) => outcome.drained = drain(ledger, session, &approved),
+        Entry::Lease(holder, request, approved) => {
+            outcome.holder.insert(holder).request_lease(ledger, request, &approved)
+        }
+        Entry::Share(holder, request, approved) => {
+            outcome.holder.insert(holder).request_share(ledger, request, &approved)
+        }
+        Entry::Handover => drop(ledger.begin_handover()),
         Entry::SetLimit(Some(limit)) => ledger.set_limits(EffectiveLimits::of(KEY.limit, limit)),
         Entry::SetLimit(None) => ledger.set_limits(EffectiveLimits::default()),
         Entry::EnableDraws => ledger.enable_draws(),
     }
-    ledger.change_draws(&draws);
+    ledger.change_draws(&draws, &[]);
 
     // Two passes drop every table as early as possible.
     ledger.sweep(1);
@@ -112,11 +120,11 @@ fn apply(ledger: &mut Ledger, stamp: ClusterTime, entry: Entry) -> EntryOutcome 
     outcome
 }
 
-fn drain(ledger: &mut Ledger, session: SessionId) -> Tokens {
+fn drain(ledger: &mut Ledger, session: SessionId, approved: &TokensByKey) -> Tokens {
     let mut rival = Holder::new(session);
-    rival.request_lease(ledger, Request::Acquire);
+    rival.request_lease(ledger, Request::Acquire, approved);
     let tokens = rival.spend_all();
-    rival.request_lease(ledger, Request::Return);
+    rival.request_lease(ledger, Request::Return, approved);
     tokens
 }
 
@@ -128,6 +136,7 @@ fn fingerprint(mut ledger: Ledger) -> u64 {
     if let Some(view) = ledger.shadow(KEY, now) {
         ledger.pages.set(KEY, view.bucket);
     }
+    ledger.handover.iter_mut().for_each(|handover| handover.since = ClusterTime(0));
     ledger.tables.0.iter_mut().for_each(|table| table.from = ClusterTime(0));
 
     let mut digester = Digester::new();

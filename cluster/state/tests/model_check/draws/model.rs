@@ -1,12 +1,14 @@
-//! The states and events of the model check for draws.
+//! The states and events of the model check for draws and approvals.
 
 use config::quota::Limit;
 
 use super::holder::{Holder, Request};
 use super::ideal::IdealBucket;
+use super::leader::Leader;
 use super::log::{Entry, Log};
-use super::node::{Node, ReplicaReading, ReportKind};
+use super::node::{Approval, Node, ReplicaReading, ReportKind};
 use super::{KEY, OverAdmission, TICK_NS, hash};
+use crate::approvals::approval_cap;
 use crate::command::Register;
 use crate::draws::{DrawReport, draw_size};
 use crate::ids::{ClusterTime, RaftId, Revision, SessionId, Tokens};
@@ -35,6 +37,13 @@ pub struct Bounds {
     pub lease_requests: u8,
     pub share_requests: u8,
     pub stalls: u8,
+    /// Otherwise they begin with the first election.
+    pub starts_with_approvals: bool,
+    pub approvals: u8,
+    pub cancellations: u8,
+    pub elections: u8,
+    pub leader_lags: u8,
+    pub proposals: u8,
 }
 
 /// A `usize` is the index of a node.
@@ -67,6 +76,24 @@ pub enum Event {
     ChangeLimit,
     SpendAllowances,
     EnableDraws,
+    /// The leader with this index approves a cost. The reply can take any time.
+    Approve {
+        leader: usize,
+        node: usize,
+        cost: Tokens,
+    },
+    /// The second index is the approval's position at the node.
+    SpendApproval(usize, usize),
+    /// The node voids its oldest approval, and the leader learns of that.
+    CancelApproval(usize),
+    /// As `ChangeLeader`, with a handover. The old leader never learns of it.
+    Elect,
+    /// The leader stops applying its entries, until `LeaderCatchesUp`.
+    LeaderLags,
+    LeaderCatchesUp,
+    /// `Drain` in two steps, between which other entries can commit.
+    ProposeDrain,
+    CommitDrain,
 }
 
 /// Everything but the ledger.
@@ -78,9 +105,11 @@ struct Environment {
     nodes: Vec<Node>,
     holder: Holder,
     rival: SessionId,
+    /// The last one leads.
+    leaders: Vec<Leader>,
     duplicate: Option<DrawReport>,
     in_allowances: Tokens,
-    /// The table of the last lowering, and the largest draw before it.
+    /// The table of the last lowering, and the largest draw or cap of approvals before it.
     lowering: Option<(Revision, Tokens)>,
 }
 
@@ -106,6 +135,7 @@ impl Model {
             nodes: (0..bounds.nodes).map(|_| Node::new(register())).collect(),
             holder: Holder::new(register()),
             rival: register(),
+            leaders: vec![Leader::default()],
             duplicate: None,
             in_allowances: 0,
             lowering: None,
@@ -119,6 +149,9 @@ impl Model {
         }
 
         let mut model = Self { log: Log::new(ledger), env, trace: Vec::new() };
+        if bounds.starts_with_approvals {
+            model.begin_handover();
+        }
         // The first round begins the permits, and the second syncs the resulting table.
         for index in (0..bounds.permits).chain(0..bounds.permits) {
             model.sync(index);
@@ -133,10 +166,17 @@ impl Model {
     pub fn events(&self) -> Vec<Event> {
         let Environment { left, holder, .. } = &self.env;
         let has_draws = self.log.ledger.has_draws();
+        let leader = self.leader();
+        let has_approvals = self.log.ledger.handover().is_some();
         let candidates = [
+            (Event::Elect, left.elections > 0 && has_draws),
+            (Event::LeaderLags, left.leader_lags > 0 && has_approvals && leader.stale_view.is_none()),
+            (Event::LeaderCatchesUp, leader.stale_view.is_some()),
+            (Event::ProposeDrain, left.proposals > 0 && has_approvals && leader.proposed.is_none()),
+            (Event::CommitDrain, leader.proposed.is_some()),
             (Event::Tick, left.ticks > 0),
             (Event::Stall, left.stalls > 0),
-            (Event::ChangeLeader, self.now() > self.log.ledger.cluster_time()),
+            (Event::ChangeLeader, !has_approvals && self.now() > self.log.ledger.cluster_time()),
             (Event::CommitDuplicate, self.env.duplicate.is_some()),
             (Event::Constrain, left.constraints > 0 && has_draws && !self.is_constrained()),
             (Event::Drain, left.drains > 0 && self.grantable() > 0),
@@ -155,6 +195,34 @@ impl Model {
         let mut events: Vec<Event> = possible(candidates).collect();
         if has_draws {
             events.extend((0..left.nodes).flat_map(|index| self.node_events(index)));
+        }
+        if has_approvals {
+            events.extend((0..left.nodes).flat_map(|index| self.approval_events(index)));
+        }
+        events
+    }
+
+    fn approval_events(&self, node: usize) -> Vec<Event> {
+        let Environment { left, leaders, nodes, .. } = &self.env;
+        let approvals = 0..nodes[node].approvals.len();
+
+        let spendable = approvals.clone().filter(|position| nodes[node].can_spend(*position));
+        let mut events: Vec<Event> = spendable.map(|position| Event::SpendApproval(node, position)).collect();
+        if left.cancellations > 0 && !approvals.is_empty() {
+            events.push(Event::CancelApproval(node));
+        }
+        if left.approvals == 0 {
+            return events;
+        }
+
+        // A request that is not approved changes nothing.
+        for (index, leader) in leaders.iter().enumerate() {
+            for cost in 1..=leader.view(&self.log).ledger.tables.newest().approval_cap(KEY) {
+                let request = nodes[node].clone().request_approval(cost);
+                if leader.clone().approve(&self.log, self.now(), request).is_some() {
+                    events.push(Event::Approve { leader: index, node, cost });
+                }
+            }
         }
         events
     }
@@ -182,6 +250,7 @@ impl Model {
         let mut next = self.clone();
         next.trace.push(event);
         let admitted = next.apply(event);
+        next.forget_settled_approvals();
         next.env.ideal.spend(admitted).inspect_err(|_| next.print_trace())?;
 
         let outstanding =
@@ -220,7 +289,12 @@ impl Model {
                 env.nodes[index].draw(cost);
                 return cost;
             }
-            Event::Drain => return self.log.commit(self.now(), Entry::Drain(self.env.rival)).drained,
+            Event::Drain => return self.commit_grant(Entry::Drain(self.env.rival, self.leader().approved())),
+            Event::CommitDrain => {
+                let approved = env.leader_mut().proposed.take().expect("a grant is in flight");
+                return self.commit_grant(Entry::Drain(self.env.rival, approved));
+            }
+            Event::SpendApproval(index, position) => return env.nodes[index].spend_approval(position),
             Event::SpendHeld => return env.holder.spend_all(),
             Event::SpendAllowances => return std::mem::take(&mut env.in_allowances),
             Event::Tick => {
@@ -240,8 +314,38 @@ impl Model {
                 node.set_replica(node.incoming.expect("a replica was sent"));
             }
             Event::Constrain => self.commit(Entry::Constrain),
-            Event::Lease(request) => self.commit(Entry::Lease(self.env.holder.clone(), request)),
-            Event::Share(request) => self.commit(Entry::Share(self.env.holder.clone(), request)),
+            Event::Lease(request) => {
+                return self.commit_grant(Entry::Lease(
+                    self.env.holder.clone(),
+                    request,
+                    self.leader().approved(),
+                ));
+            }
+            Event::Share(request) => {
+                return self.commit_grant(Entry::Share(
+                    self.env.holder.clone(),
+                    request,
+                    self.leader().approved(),
+                ));
+            }
+            Event::ProposeDrain => {
+                let leader = env.leader_mut();
+                leader.proposed = Some(leader.approved());
+            }
+            Event::Approve { leader, node, cost } => self.approve(leader, node, cost),
+            Event::CancelApproval(index) => {
+                let node = &mut env.nodes[index];
+                let id = node.approvals.remove(0).id;
+                env.leaders.iter_mut().for_each(|leader| leader.approvals.cancel(node.session, id));
+            }
+            Event::LeaderLags => self.stop_applying(),
+            Event::LeaderCatchesUp => env.leader_mut().catch_up(),
+            Event::Elect => {
+                self.stop_applying();
+                self.env.leaders.push(Leader::default());
+                self.env.leader_time_ns = self.log.ledger.cluster_time().0;
+                self.begin_handover();
+            }
             Event::ChangeLimit => self.change_limit(),
             Event::EnableDraws => {
                 env.in_allowances = 0;
@@ -252,13 +356,56 @@ impl Model {
     }
 
     fn commit(&mut self, entry: Entry) {
-        if let Some(holder) = self.log.commit(self.now(), entry).holder {
+        self.log.commit(self.now(), entry);
+    }
+
+    /// Returns the tokens that the rival has spent.
+    fn commit_grant(&mut self, entry: Entry) -> Tokens {
+        let outcome = self.log.commit(self.now(), entry);
+        if let Some(holder) = outcome.holder {
             self.env.holder = holder;
         }
+        self.env.leader_mut().on_grant_committed();
+        outcome.drained
     }
 
     fn commit_report(&mut self, report: Option<DrawReport>) {
-        self.commit(Entry::Report(report.expect("a report was sent")));
+        let mut report = report.expect("a report was sent");
+        let ledger = self.leader().view(&self.log).ledger.clone();
+        if report.seq > ledger.permits().last_report(report.session) {
+            self.env.leader_mut().approvals.on_report(&ledger, &mut report);
+        }
+        self.commit(Entry::Report(report));
+    }
+
+    fn leader(&self) -> &Leader {
+        self.env.leaders.last().expect("there is a leader")
+    }
+
+    fn begin_handover(&mut self) {
+        self.commit(Entry::Handover);
+        let handover = self.log.ledger.handover().expect("it has just begun");
+        self.env.leader_mut().approvals.on_handover_begun(handover.table);
+    }
+
+    fn stop_applying(&mut self) {
+        let now = self.now();
+        self.env.leader_mut().stop_applying(&self.log, now);
+    }
+
+    fn approve(&mut self, leader: usize, node: usize, cost: Tokens) {
+        let now = self.now();
+        let node = &mut self.env.nodes[node];
+        let request = node.request_approval(cost);
+        let id = request.id;
+        let table = self.env.leaders[leader].approve(&self.log, now, request).expect("the event is possible");
+        node.approvals.push(Approval { id, cost, table });
+    }
+
+    /// The leader forgets approvals as early as it can, which leaves the least for them.
+    fn forget_settled_approvals(&mut self) {
+        let ledger = self.leader().view(&self.log).ledger.clone();
+        self.env.leader_mut().approvals.forget_settled(&ledger);
     }
 
     fn change_limit(&mut self) {
@@ -270,8 +417,9 @@ impl Model {
         let old = self.env.ideal.limit;
         if new.burst < old.burst || new.tokens < old.tokens {
             let earlier_draw = self.env.lowering.map_or(0, |(_, draw)| draw);
-            self.env.lowering =
-                Some((self.log.ledger.draw_version().table, draw_size(&old, 1).max(earlier_draw)));
+            let cap = if self.log.ledger.handover().is_some() { approval_cap(&old) } else { 0 };
+            let draw = draw_size(&old, 1).max(cap).max(earlier_draw);
+            self.env.lowering = Some((self.log.ledger.draw_version().table, draw));
         }
         self.env.ideal.change(new, self.old_draws());
     }
@@ -298,7 +446,9 @@ impl Model {
     }
 
     fn grantable(&self) -> Tokens {
-        self.log.ledger.shadow(KEY, self.now()).map_or(0, |view| view.bucket.grantable(view.set_aside))
+        let ledger = &self.log.ledger;
+        let for_approvals = ledger.left_for_approvals(KEY, &self.leader().approved());
+        ledger.shadow(KEY, self.now()).map_or(0, |view| view.bucket.grantable(view.set_aside + for_approvals))
     }
 
     fn is_constrained(&self) -> bool {
@@ -316,6 +466,11 @@ impl Environment {
         self.ideal.tick();
         self.holder.tick();
         self.nodes.iter_mut().for_each(Node::tick);
+        self.leaders.iter_mut().for_each(Leader::tick);
+    }
+
+    fn leader_mut(&mut self) -> &mut Leader {
+        self.leaders.last_mut().expect("there is a leader")
     }
 }
 
@@ -331,6 +486,11 @@ impl Bounds {
             Event::Drain => self.drains -= 1,
             Event::Lease(_) => self.lease_requests -= 1,
             Event::Share(_) => self.share_requests -= 1,
+            Event::Approve { .. } => self.approvals -= 1,
+            Event::CancelApproval(_) => self.cancellations -= 1,
+            Event::Elect => self.elections -= 1,
+            Event::LeaderLags => self.leader_lags -= 1,
+            Event::ProposeDrain => self.proposals -= 1,
             _ => {}
         }
     }

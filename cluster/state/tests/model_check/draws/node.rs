@@ -1,8 +1,9 @@
-//! A node that draws from one key, by the rules of `Draws` and `DrawReports` in the crate `quota`.
+//! A node that draws from one key and spends approvals of it, by the rules of `Draws` and `DrawReports` in the crate `quota`.
 
 use world::BootNs;
 
 use super::{KEY, TICK_NS, VALID_TICKS};
+use crate::approvals::{ApprovalId, ApprovalRequest, SettledApprovals, TokensByKey};
 use crate::draws::{DrawReport, DrawVersion};
 use crate::ids::{ClusterTime, Revision, SessionId, Tokens};
 use crate::ledger::Ledger;
@@ -16,6 +17,9 @@ pub struct ReplicaReading {
     last_report: u64,
     /// In this tick and the following ones. After those, the permit is valid only by a newer replica.
     draw_limits: [Tokens; VALID_TICKS],
+    /// Both are 0 without approvals.
+    approval_limit: Tokens,
+    oldest_valid_table: Revision,
 }
 
 impl ReplicaReading {
@@ -25,7 +29,10 @@ impl ReplicaReading {
             let bucket = replica.bucket(KEY, BootNs(ticks as u64 * TICK_NS));
             bucket.map_or(0, |bucket| replica.draw_limit(KEY, &bucket))
         };
+        let has_approvals = ledger.handover().is_some();
         Self {
+            approval_limit: if has_approvals { replica.approval_limit(KEY) } else { 0 },
+            oldest_valid_table: if has_approvals { replica.oldest_valid_table() } else { Revision(0) },
             version: ledger.draw_version(),
             has_permit: ledger.permits().is_held_by(session),
             last_report: ledger.permits().last_report(session),
@@ -47,6 +54,14 @@ pub enum ReportKind {
     Last,
 }
 
+/// An approval on its way to the node.
+#[derive(Clone, Copy, Debug, Hash)]
+pub struct Approval {
+    pub id: ApprovalId,
+    pub cost: Tokens,
+    pub table: Revision,
+}
+
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Node {
     pub session: SessionId,
@@ -59,6 +74,11 @@ pub struct Node {
     /// The version by which the oldest unreported token was drawn.
     oldest: Option<DrawVersion>,
     seq: u64,
+    /// Oldest first.
+    pub approvals: Vec<Approval>,
+    last_approval: ApprovalId,
+    /// The approvals that have paid some of the unreported tokens.
+    spent_approvals: Vec<ApprovalId>,
     /// The ticks for which the permit is still valid, including this one.
     permit_ticks: usize,
     /// The same for the permit that the report in flight obtains.
@@ -109,6 +129,31 @@ impl Node {
         self.unreported += cost;
     }
 
+    pub fn request_approval(&mut self, cost: Tokens) -> ApprovalRequest {
+        self.last_approval.0 += 1;
+        ApprovalRequest {
+            session: self.session,
+            id: self.last_approval,
+            costs: TokensByKey::from([(KEY, cost)]),
+        }
+    }
+
+    /// Whether it can spend the approval at this position.
+    pub fn can_spend(&self, position: usize) -> bool {
+        let Approval { cost, table, .. } = self.approvals[position];
+        self.permit_ticks > 0
+            && table >= self.replica.oldest_valid_table
+            && self.unreported + self.reported + cost <= self.replica.approval_limit
+    }
+
+    /// Returns the cost.
+    pub fn spend_approval(&mut self, position: usize) -> Tokens {
+        let Approval { id, cost, .. } = self.approvals.remove(position);
+        self.spent_approvals.push(id);
+        self.draw(cost);
+        cost
+    }
+
     pub fn close_report(&mut self, kind: ReportKind) {
         let is_last = kind == ReportKind::Last;
         if is_last {
@@ -117,13 +162,20 @@ impl Node {
         if kind != ReportKind::Partial {
             self.reported = std::mem::take(&mut self.unreported);
             self.oldest = None;
+            self.spent_approvals.clear();
         }
+
+        let mut open: Vec<ApprovalId> = self.approvals.iter().map(|approval| approval.id).collect();
+        open.extend(&self.spent_approvals);
+        open.sort_unstable();
+        let settled = SettledApprovals { last: self.last_approval, open };
 
         let synced = self.oldest.unwrap_or(self.replica.version);
         let draws = if self.reported > 0 { vec![(KEY, self.reported)] } else { Vec::new() };
         self.seq += 1;
         self.renewed_ticks = VALID_TICKS;
-        self.in_flight = Some(DrawReport { session: self.session, seq: self.seq, synced, is_last, draws });
+        self.in_flight =
+            Some(DrawReport { session: self.session, seq: self.seq, synced, is_last, draws, settled });
     }
 
     pub fn set_replica(&mut self, replica: ReplicaReading) {
@@ -132,6 +184,8 @@ impl Node {
             self.unreported = 0;
             self.reported = 0;
             self.oldest = None;
+            self.approvals.clear();
+            self.spent_approvals.clear();
         }
         self.replica = replica;
         self.incoming = None;

@@ -605,7 +605,8 @@ impl Rig {
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
         let lease = entry.as_ref().map_or_default(|entry| entry.count.lease(false));
-        let Some(drawn) = self.nodes[at].draws.lock_for(&[Draw { key, cost: 1, lease }]).take_each(now)
+        let Some(drawn) =
+            self.nodes[at].draws.lock_for(&[Draw { key, cost: 1, lease, approval: None }]).take_each(now)
         else {
             return false;
         };
