@@ -1,6 +1,7 @@
 //! Tests that drive the state through `State::apply`, as the log does. Unit tests are beside their code.
 
 mod apply;
+mod approvals;
 pub(super) mod draws;
 pub(super) mod fixture;
 mod floods;

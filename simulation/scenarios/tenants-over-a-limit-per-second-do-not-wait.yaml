@@ -1,5 +1,5 @@
 # Tenants send 2 and 20 times their limit. They get all of it, and nine of ten requests wait for no commit.
-# A request that does not wait takes 4 ms: two round trips, to the node and to the upstream.
+# A request that does not wait takes 4 ms: two round trips, to the node and to the upstream. An approval adds a third.
 for: 23s
 nodes: 3
 network: {delay: 1ms to 1ms}
@@ -13,8 +13,8 @@ expect:
   - {utilisation: at least 98%, quota: limit, tenant: twice, after: 3s}
   - {utilisation: at least 98%, quota: limit, tenant: flood, after: 3s}
   - {utilisation: at least 98%, quota: limit, tenant: moving, after: 3s}
-  - {latency: at most 4ms, percentile: 90, tenant: twice, after: 3s}
-  - {latency: at most 4ms, percentile: 90, tenant: flood, after: 3s}
+  - {latency: at most 6ms, percentile: 90, tenant: twice, after: 3s}
+  - {latency: at most 6ms, percentile: 90, tenant: flood, after: 3s}
   - {latency: at most 4ms, percentile: 90, tenant: moving, after: 3s}
   - {failed: 0}
 gateway:

@@ -26,6 +26,7 @@ pub use panic_points::{PanicEffect, PanicPoint};
 pub use sentence::manual;
 pub use several_nodes::parse_all;
 pub use targeted::{
-    with_certificates, with_held_slots, with_machines, with_outages, with_quorum_loss, with_rollouts,
-    with_slot_queues, with_snapshots, with_surges, with_varied_machines, with_varied_snapshots,
+    with_certificates, with_handovers, with_held_slots, with_machines, with_outages, with_quorum_loss,
+    with_rollouts, with_slot_queues, with_snapshots, with_surges, with_varied_machines,
+    with_varied_snapshots,
 };

@@ -133,6 +133,7 @@ impl Plan {
             Workload::Machines if flags.is_varied => faults::with_varied_machines,
             Workload::Machines => faults::with_machines,
             Workload::RateShares | Workload::Draws => faults::with_surges,
+            Workload::Approvals => faults::with_handovers,
             Workload::Billing if setup.has_accounts() => faults::with_billing,
             _ if setup.has_accounts() => faults::with_accounts,
             Workload::RateLimits if flags.is_varied => faults::with_varied_rate_limits,
@@ -361,9 +362,12 @@ mod tests {
 
     #[test]
     fn targeted_plans_round_trip_and_are_part_of_a_default_sweep() {
-        for workload in
-            Workload::TARGETED.into_iter().chain([Workload::RateShares, Workload::Draws, Workload::Billing])
-        {
+        for workload in Workload::TARGETED.into_iter().chain([
+            Workload::RateShares,
+            Workload::Draws,
+            Workload::Approvals,
+            Workload::Billing,
+        ]) {
             let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
             for seed in &seeds[..3] {

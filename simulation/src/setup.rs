@@ -2,6 +2,7 @@
 //! Generated from the seed, unless a plan overrides it.
 
 mod accounts;
+mod approvals;
 pub mod billing;
 mod changing_access;
 mod changing_limits;

@@ -63,6 +63,38 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
+/// Shortly before each surge, the leader or another node fails while approvals are unreported. A leader that is
+/// paused or cut off goes on approving. The limit may change, or the cluster may be upgraded instead.
+pub fn with_handovers(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "handover faults");
+    if random.one_in(6) && allowed.contains(&"upgrade") {
+        return with_general(upgrades(setup.nodes), seed, setup, until_ms, &["upgrade"]);
+    }
+
+    let mut faults = Vec::new();
+    for (surge_ms, _) in setup.clients.iter().filter_map(|client| client.during_ms) {
+        let node = if random.one_in(4) { which_node(setup.nodes, &mut random) } else { WhichNode::Leader };
+        let kinds = [
+            FaultKind::Pause { node },
+            FaultKind::Isolate { node },
+            FaultKind::Deaf { node },
+            FaultKind::Mute { node },
+            FaultKind::Kill { node },
+            FaultKind::Stop { node },
+        ];
+        let at_ms = surge_ms.saturating_sub(random.within(0..=2_500));
+        // Only the longer ones outlast a permit.
+        let for_ms = *random.pick(&[300, 2_000, 3_500, 7_000]);
+        faults.push(Fault { at_ms, for_ms, kind: random.pick(&kinds).clone() });
+    }
+
+    // The first revision changes the limit, and the second restores it.
+    for _ in 0..*random.pick(&[0_u8, 0, 1, 2]) {
+        faults.push(Fault { at_ms: random.within(3_000..=15_000), for_ms: 0, kind: FaultKind::Revision });
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
 /// Shortly before the first surge, the last node fails while it has rate shares or may draw. The leader may
 /// fail and the limit may be lowered too.
 ///

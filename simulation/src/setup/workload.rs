@@ -1,6 +1,6 @@
 //! The kinds of plans that a seed can generate.
 
-use super::{Setup, accounts, billing, draws, non_voters, quorum_loss, rate_shares, targeted};
+use super::{Setup, accounts, approvals, billing, draws, non_voters, quorum_loss, rate_shares, targeted};
 use crate::machine::random::Random;
 
 /// The kind of gateway configuration, clients and faults that a seed generates.
@@ -14,6 +14,8 @@ pub enum Workload {
     /// Tenants use up limits per minute or hour, while a node with unreported draws fails or the limit is
     /// lowered.
     Draws,
+    /// Tenants live on the last tokens of a small limit, while leaders fail or the limit changes.
+    Approvals,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
     /// Soft limits, credit, voids, renames, billing anchors, scheduled plans and suspensions.
@@ -44,10 +46,11 @@ pub enum Workload {
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 16] = [
+    pub const WORDS: [(&str, Self); 17] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
         ("draws", Self::Draws),
+        ("approvals", Self::Approvals),
         ("accounts", Self::Accounts),
         ("billing", Self::Billing),
         ("fallbacks", Self::Fallbacks),
@@ -96,6 +99,10 @@ impl Workload {
             return Self::QuorumLoss;
         }
 
+        if Random::new(seed, "approval workload").one_in(7) {
+            return Self::Approvals;
+        }
+
         let mut random = Random::new(seed, "workload");
         let has_accounts = random.one_in(3);
         if random.one_in(3) {
@@ -124,6 +131,7 @@ impl Workload {
             Self::RateLimits => Setup::draw(seed, nodes),
             Self::RateShares => rate_shares::draw(seed, three_or_more()),
             Self::Draws => draws::draw(seed, three_or_more()),
+            Self::Approvals => approvals::draw(seed, three_or_more()),
             Self::Accounts => accounts::draw(seed, machines),
             Self::Billing => billing::draw(seed, three_or_more()),
             Self::Fallbacks => accounts::draw_with_fallbacks(seed, machines),

@@ -6,6 +6,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::NodeName;
 use config::quota::Quota;
 use state::State;
+use state::approvals::ApprovalsChange;
 use state::command::{Command, ConfigChange, Member, Outcome, Register, Stamped};
 use state::draws::{DrawReport, DrawsChange};
 use state::ids::{ClusterTime, RaftId, SessionId};
@@ -42,7 +43,7 @@ fn entry(now: BootNs) -> Stamped {
         registers: Vec::new(),
         batches: Vec::new(),
         draws: DrawsChange::default(),
-        approvals: Default::default(),
+        approvals: ApprovalsChange::default(),
     }
 }
 
@@ -64,9 +65,18 @@ impl TestLedger {
     }
 
     pub fn apply(&mut self, draws: DrawsChange, now: BootNs) -> Arc<LedgerReplica> {
+        self.commit(Stamped { draws, ..entry(now) }, now)
+    }
+
+    pub fn begin_handover(&mut self, now: BootNs) -> Arc<LedgerReplica> {
+        let approvals = ApprovalsChange { begins_handover: true, ..ApprovalsChange::default() };
+        self.commit(Stamped { approvals, ..entry(now) }, now)
+    }
+
+    fn commit(&mut self, entry: Stamped, now: BootNs) -> Arc<LedgerReplica> {
         self.index += 1;
         let registers = vec![Register { node: RaftId(1), nonce: 1 }];
-        self.state.apply(self.index, 1, &Command::Stamped(Stamped { registers, draws, ..entry(now) }));
+        self.state.apply(self.index, 1, &Command::Stamped(Stamped { registers, ..entry }));
         Arc::new(LedgerReplica::new(self.state.ledger().clone(), self.index, ClusterTime(now.0), now))
     }
 }

@@ -16,6 +16,7 @@ use crate::lease_client::Verdict;
 use crate::reservation::Reservation;
 use crate::testing::Leader;
 
+mod approvals;
 mod late_costs;
 mod shadow;
 
@@ -30,6 +31,7 @@ struct FakeLedger {
     /// Books draws, independently of `leader`. Without it, the node gets no permit.
     draws: Option<parking_lot::Mutex<TestLedger>>,
     replicas: watch::Sender<Arc<LedgerReplica>>,
+    approvals: parking_lot::Mutex<approvals::Script>,
 }
 
 struct LedgerHandle(Arc<FakeLedger>);
@@ -51,10 +53,20 @@ impl Ledger for LedgerHandle {
         })
     }
     fn report_draws(&self, report: DrawReport, _: ReportPace) -> BoxFuture<'static, Result<(), LeaseError>> {
+        self.0.approvals.lock().reports.push(report.clone());
         if let Some(draws) = &self.0.draws {
             self.0.replicas.send_replace(draws.lock().book(report, self.0.clock.boot()));
         }
         Box::pin(std::future::ready(Ok(())))
+    }
+    fn request_approval(
+        &self,
+        request: ApprovalRequest,
+    ) -> BoxFuture<'static, Result<ApprovalReply, LeaseError>> {
+        self.0.approvals.lock().reply_to(request)
+    }
+    fn cancel_approval(&self, _: SessionId, id: ApprovalId) {
+        self.0.approvals.lock().cancelled.push(id);
     }
     fn replicas(&self) -> watch::Receiver<Arc<LedgerReplica>> {
         self.0.replicas.subscribe()
@@ -109,7 +121,9 @@ async fn fixture_with(limit: Limit, draws: Option<TestLedger>) -> Fixture {
     let view_lease = Duration::from_secs(5);
     let draws = draws.map(parking_lot::Mutex::new);
     let replicas = watch::Sender::default();
-    let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease, draws, replicas });
+    let approvals = parking_lot::Mutex::default();
+    let ledger =
+        Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease, draws, replicas, approvals });
 
     let quotas = vec![quota(limit)];
     let document = config::gateway::GatewayConfiguration { quotas, ..Default::default() };
