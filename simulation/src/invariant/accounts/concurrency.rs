@@ -118,13 +118,11 @@ fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
     let history = key.history;
     let commit_ns = commit_ns(history);
     let handover_ns = handover_ns(history);
-    let held = |entry: &Entry<'_>| match entry.trace.rejection() {
-        // A request keeps its slot while it waits for the tokens of a rate limit.
-        None | Some((429, "over-quota")) => {
+    let held = |entry: &Entry<'_>| {
+        if may_have_had_slot(entry.trace) {
             Interval { from: entry.trace.sent, until: entry.finished + handover_ns }
-        }
-        // A slot may also be on its way to a request that is rejected in the end.
-        Some(_) => {
+        } else {
+            // A slot may also be on its way to a request that is rejected in the end.
             Interval { from: entry.finished.saturating_sub(commit_ns), until: entry.finished + commit_ns }
         }
     };
@@ -134,6 +132,12 @@ fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
     let most = counts(held).into_iter().map(|(_, count)| count).max().unwrap_or(0);
     most >= key.limit(trace.sent.saturating_sub(VIEW_LAG_NS), trace.ended).min
         || !history.is_responsive(key.quota.wait)
+}
+
+/// A request has its slot while it waits for the tokens of a rate limit, and while the node tries to reach an
+/// upstream, even if no upstream receives it.
+pub(super) fn may_have_had_slot(trace: &Trace) -> bool {
+    matches!(trace.rejection(), None | Some((429, "over-quota") | (502 | 504, _) | (503, "no-endpoints")))
 }
 
 fn commit_ns(history: &History) -> TrueNs {

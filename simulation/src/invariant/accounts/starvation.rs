@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use config::quota::QuotaKind;
 
 use super::books::{Books, Key};
-use super::concurrency::handover_ns;
+use super::concurrency::{handover_ns, may_have_had_slot};
 use super::disruptions::Interval;
 use super::{CONCURRENCY_EXCEEDED, Coverage, Finding};
 use crate::machine::addresses::HostNumber;
@@ -57,8 +57,7 @@ fn waits<'b>(books: &'b Books<'_>) -> BTreeMap<(&'b Bucket, HostNumber), Vec<Int
 
 /// The parts of `wait` in which `node` had no slot.
 fn without_own_slot(key: &Key<'_>, node: HostNumber, wait: Interval) -> Vec<Interval> {
-    let own =
-        key.entries.iter().filter(|entry| entry.trace.node() == node && entry.trace.rejection().is_none());
+    let own = key.entries.iter().filter(|entry| entry.trace.node() == node && may_have_had_slot(entry.trace));
     // A request that reached no upstream may have had a slot at any time.
     let held = own.map(|entry| Interval {
         from: entry.trace.exchanges.first().map_or(entry.trace.sent, |exchange| exchange.began),

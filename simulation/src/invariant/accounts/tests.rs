@@ -147,9 +147,14 @@ impl Run {
     }
 
     fn reject_after_wait(self, from: u64, until: u64, route: &str, why: &str) -> Self {
+        self.fail_during(from, until, route, 429, why)
+    }
+
+    /// The gateway responds itself, and no upstream receives the request.
+    fn fail_during(self, from: u64, until: u64, route: &str, status: u16, why: &str) -> Self {
         let run = self.send(from, route, None);
         let Run { requests: number, node, .. } = run;
-        let end = RequestEnd::Responded { status: 429, echo: None, why: why.to_owned() };
+        let end = RequestEnd::Responded { status, echo: None, why: why.to_owned() };
         run.with(until, Event::RequestEnded { number, node, end })
     }
 
@@ -413,6 +418,24 @@ fn a_waiting_node_gets_a_slot_before_the_others_have_taken_many() {
     assert_eq!(verdict(&[1, 1, 1]), "ok");
     assert_eq!(verdict(&[1, 1, 1, 1]), "starvation");
     assert_eq!(verdict(&[1, 1, 1, 2, 1, 1, 1]), "ok");
+}
+
+#[test]
+fn a_node_that_cannot_reach_the_upstream_has_had_its_turn() {
+    // given a request that waits at node 2 from 1 s to 4 s, while node 1 has four turns
+    let waiting =
+        Run { node: 2, ..Run::new() }.reject_after_wait(1_000, 4_000, "parallel", CONCURRENCY_EXCEEDED);
+    let serve = |run: Run, from: u64| Run { node: 1, ..run }.serve_during(from, from + 300, "parallel", None);
+    let run = [1_400, 1_700, 2_300, 2_600].into_iter().fold(waiting, serve);
+
+    // when another request fails at node 2 between them
+    let verdict = |status, why| {
+        Run { node: 2, ..run.clone() }.fail_during(2_100, 2_200, "parallel", status, why).verdict()
+    };
+
+    // then that is a turn only if the request was admitted
+    assert_eq!(verdict(502, "upstream-unreachable"), "ok");
+    assert_eq!(verdict(429, CONCURRENCY_EXCEEDED), "starvation");
 }
 
 #[test]
