@@ -328,10 +328,13 @@ impl<'a> Sizing<'a> {
 }
 
 /// Whether a shortage justifies a recall from gateways that have probably spent their leases. It does if
-/// unreported spends are about to stop the refill, if the demand is within the limit, or if each token
-/// matters.
+/// the key has had no recent 429, if unreported spends are about to stop the refill, if the demand is within the
+/// limit, or if each token matters.
 fn is_urgent(level: &Level, request: &ItemRequest) -> bool {
-    level.tight() || !request.saturates(&level.limit) || sizing::is_scarce(&level.limit)
+    request.waits_for_refill
+        || level.tight()
+        || !request.saturates(&level.limit)
+        || sizing::is_scarce(&level.limit)
 }
 
 /// Whether more than half a token of a lease is left, if its gateway has spent at the rate `demand_per_ks`

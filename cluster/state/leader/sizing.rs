@@ -193,11 +193,12 @@ pub(crate) fn grant_over_limit(
 }
 
 /// Serves the gateway's waiters up to its share of all tokens, and the first waiter even beyond that. A slow
-/// bucket serves all waiters while it has tokens.
+/// bucket serves all waiters while it has tokens, and so does a key without a recent 429: the other gateways' demand
+/// may be a burst that is over.
 fn grant_for_waiters(level: &Level, request: &ItemRequest, is_slow_bucket: bool) -> Tokens {
     let available = level.grantable();
     let payable = request.need.saturating_sub(request.held).min(available);
-    if is_slow_bucket {
+    if is_slow_bucket || request.waits_for_refill {
         return payable;
     }
 
