@@ -1,8 +1,8 @@
-"""What tenants below and over their limit cost three nodes, beside nginx with Redis. Prints a Markdown table.
+"""What tenants below and over their limit cost three nodes, beside nginx with a single and with a replicated Redis. Prints a Markdown table.
 
     python3 tests/bench/at_the_limit.py target/release/quorumgate
 
-Both check an API key, a rate limit and a monthly quota; with `100/s`, that is the README's configuration. Tenants send at random times, to the
+All check an API key, a rate limit and a monthly quota; with `100/s`, that is the README's configuration. Tenants send at random times, to the
 nodes in turn. The CPU time of all three nodes counts, and so does that of Redis. "served" is a share of what an ideal bucket admits.
 "p99 within the limit" is the latency of the requests that this bucket admits. A request that arrives just before its token is refilled waits for
 it here, and gets 429 from Redis. Such requests are reported apart, as a share of all requests.
@@ -41,6 +41,13 @@ BURSTS_SENT_PER_S = 4000
 WARM_UP_S = 3
 
 
+@dataclasses.dataclass
+class PeerRun:
+    history: list[Exchange]
+    exchanges: list[Exchange]
+    cpu_ns: int
+
+
 def written_bytes(pid: int) -> int:
     counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{pid}/io").read_text().splitlines())
     return int(counters["write_bytes"])
@@ -64,8 +71,6 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         [upstream] = free_ports(1)
         stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
-        pids, port = stack.enter_context(nginx_with_redis(folder, upstream, limit, count))
-        peer = Proxy("nginx with Redis", pids, port, 0, b"unused")
         cluster = stack.enter_context(readme_cluster(binary, upstream, limit, count))
 
         tenants = Tenants(cluster, count, "round-robin", api_keys=True)
@@ -74,13 +79,18 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
         warm_up = list(tenants.at_random(load * limit.per_s, WARM_UP_S))
         requests = list(tenants.at_random(load * limit.per_s, seconds))
 
-        peer_history = cluster.client.run(redirected(bursts, peer.http))
-        peer_history += cluster.client.run(redirected(warm_up, peer.http))
-        before_ns = peer.cpu_ns()
-        peer_exchanges = cluster.client.run(redirected(requests, peer.http))
-        peer_cpu_ns = peer.cpu_ns() - before_ns
-        if statuses := {it.status for it in peer_exchanges if it.has_failed}:
-            raise RuntimeError(f"requests to {peer.name} failed: {statuses}")
+        def run_peer(replicas: int) -> PeerRun:
+            with nginx_with_redis(folder / f"peer-{replicas}", upstream, limit, count, replicas) as (pids, port):
+                peer = Proxy("nginx with Redis", pids, port, 0, b"unused")
+                history = cluster.client.run(redirected(bursts, port)) + cluster.client.run(redirected(warm_up, port))
+                before_ns = peer.cpu_ns()
+                exchanges = cluster.client.run(redirected(requests, port))
+                if statuses := {it.status for it in exchanges if it.has_failed}:
+                    raise RuntimeError(f"requests to {peer.name} failed: {statuses}")
+                return PeerRun(history, exchanges, peer.cpu_ns() - before_ns)
+
+        single = run_peer(0)
+        replicated = run_peer(2)
 
         cluster.send(bursts)
         cluster.send(warm_up)
@@ -93,12 +103,14 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
     return {
         "tenants": f"{count} at {load} × `{limit}`",
         "served": served(measurement.exchanges, measurement.comparisons),
-        "served with Redis": served(peer_exchanges, compare(limit, peer_history + peer_exchanges)[len(peer_history) :]),
+        "served with Redis": served(single.exchanges, compare(limit, single.history + single.exchanges)[len(single.history) :]),
         **columns(measurement, "CPU per request"),
-        "CPU ratio": f"{measurement.cpu_ns / peer_cpu_ns:.2f}",
+        "CPU ratio": f"{measurement.cpu_ns / single.cpu_ns:.2f}",
+        "CPU ratio to replicated Redis": f"{measurement.cpu_ns / replicated.cpu_ns:.2f}",
         **columns(measurement, "waited"),
         "p99 within the limit": p99(exchange for exchange, comparison in pairs if comparison.ideal_admits),
-        "p99 with Redis": p99(peer_exchanges),
+        "p99 with Redis": p99(single.exchanges),
+        "p99 with replicated Redis": p99(replicated.exchanges),
         "waited for a refill": f"{100 * len(after_refill) / len(pairs):.1f} %",
         "their p99": p99(after_refill),
         **columns(measurement, "log entries/s"),

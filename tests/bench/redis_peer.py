@@ -1,6 +1,7 @@
 """nginx with one Redis script that does the work of the README's configuration: an API key, a token bucket and a monthly quota.
 
-A request takes one round trip on a pooled connection. Redis has neither persistence nor a replica, so a crash would lose all usage.
+A request takes one round trip on a pooled connection. The single Redis has neither persistence nor a replica, so a crash would lose all usage.
+The replicated one gives the guarantee of a cluster: it has two replicas, all three sync every write, and an admitted request waits for one replica.
 Needs redis-server, and nginx with Debian's libnginx-mod-http-lua and lua-nginx-redis.
 """
 
@@ -64,8 +65,9 @@ return function()
   local redis = client:new()
   assert(redis:connect("127.0.0.1", {port}))
   local reply = assert(redis:evalsha("{script_hash}", 1, sha256(key), ngx.now() * 1000, month))
-  redis:set_keepalive(600000, 256)
   local status, tokens, left = reply[1], reply[2], reply[3]
+  if status == 200 and {replicas} > 0 then assert(redis:wait(1, 0)) end
+  redis:set_keepalive(600000, 256)
   if status == 401 then return ngx.exit(401) end
 
   ngx.header["RateLimit-Policy"] = policy
@@ -91,17 +93,34 @@ def load(port: int, script: str, tenants: int) -> str:
 
 
 @contextlib.contextmanager
-def nginx_with_redis(folder: pathlib.Path, upstream_port: int, limit: Limit, tenants: int) -> Iterator[tuple[list[int], int]]:
-    """Yields the ids of both processes, and the port of nginx."""
-    http, port = free_ports(2)
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as redis:
+def redis(folder: pathlib.Path, port: int, *options: str) -> Iterator[int]:
+    """Yields the id of the process."""
+    folder.mkdir(parents=True)
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
         try:
             until("Redis", lambda: socket.create_connection(("127.0.0.1", port))).close()
-            script_hash = load(port, SCRIPT.format(limit=limit, monthly=MONTHLY_LIMIT), tenants)
-
-            handler = HANDLER.format(limit=limit, monthly=MONTHLY_LIMIT, port=port, script_hash=script_hash)
-            with nginx(folder / "proxy", f"listen 127.0.0.1:{http};", upstream_port, handler) as proxy:
-                yield [proxy.pid, redis.pid], http
+            yield process.pid
         finally:
-            redis.kill()
+            process.kill()
+
+
+def online_replicas(port: int) -> int:
+    return subprocess.check_output(["redis-cli", "-p", str(port), "INFO", "replication"], text=True).count("state=online")
+
+
+@contextlib.contextmanager
+def nginx_with_redis(folder: pathlib.Path, upstream_port: int, limit: Limit, tenants: int, replicas: int = 0) -> Iterator[tuple[list[int], int]]:
+    """Yields the ids of all processes, and the port of nginx."""
+    http, port, *replica_ports = free_ports(2 + replicas)
+    durable = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"] if replicas else []
+    with contextlib.ExitStack() as stack:
+        pids = [stack.enter_context(redis(folder / "redis", port, *durable))]
+        for replica in replica_ports:
+            pids.append(stack.enter_context(redis(folder / f"replica-{replica}", replica, *durable, "--replicaof", "127.0.0.1", str(port))))
+        until("the replicas of Redis", lambda: online_replicas(port) == replicas)
+        script_hash = load(port, SCRIPT.format(limit=limit, monthly=MONTHLY_LIMIT), tenants)
+
+        handler = HANDLER.format(limit=limit, monthly=MONTHLY_LIMIT, port=port, script_hash=script_hash, replicas=replicas)
+        proxy = stack.enter_context(nginx(folder / "proxy", f"listen 127.0.0.1:{http};", upstream_port, handler))
+        yield [proxy.pid, *pids], http
