@@ -133,7 +133,8 @@ catalog! {
         QUOTA_WAITS: Counter "quorumgate_quota_waits_total" ["quota"]
             "Requests that waited for the cluster before this node could decide on them, for quotas of all \
              kinds."
-            "A request counts once for each quota that it lacked, whether or not it was admitted.";
+            "A request counts once for each quota that it lacked, whether or not it was admitted. A round \
+             trip for the leader's approval is not counted.";
         QUOTA_WAIT_DURATION: Histogram "quorumgate_quota_wait_seconds" ["quota"]
             "Time that requests waited for the cluster."
             "Requests that did not wait are not included.";
