@@ -366,6 +366,7 @@ impl Lender {
         if let Some(table) = outcome.handover {
             self.approvals.on_handover_begun(table);
         }
+        self.approvals.time_handover(state.ledger());
 
         let is_reconfigured = matches!(outcome.document, Some(Ok(_)));
         let pushes = if is_reconfigured { limit_change_pushes(state) } else { Vec::new() };

@@ -276,7 +276,8 @@ impl State {
             // node may have spent allowances.
             self.ledger.enable_draws();
         }
-        let handover = stamped.approvals.begins_handover.then(|| self.ledger.begin_handover());
+        let handover =
+            stamped.approvals.handover.map(|has_approvals| self.ledger.begin_handover(has_approvals));
 
         let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =

@@ -26,7 +26,7 @@ use config::quota::Limit;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 use state::DRAWN_KEYS_MAX;
-use state::approvals::{ApprovalId, ApprovalRequest, SettledApprovals};
+use state::approvals::{ApprovalId, ApprovalReport, ApprovalRequest};
 use state::draws::{DrawReport, ReportPace};
 use state::ids::{Key, Revision, SessionId};
 use state::replica::OwnLease;
@@ -242,15 +242,16 @@ impl Draws {
 
         let keys = due.iter().take(count).map(|unreported| unreported.key);
         let draws = keys.map(|key| (key, self.lock(key).report(key))).collect();
-        DrawReport { session, seq, synced, is_last: false, draws, settled: self.settled_approvals() }
+        DrawReport { session, seq, synced, is_last: false, draws, approvals: self.approval_report(now) }
     }
 
     /// Call after the report has taken its draws.
-    fn settled_approvals(&self) -> SettledApprovals {
+    fn approval_report(&self, now: BootNs) -> ApprovalReport {
+        let leader = self.approval_gate.leader_distance(now);
         // Read before the scan, which then finds every request up to this one.
         let last = ApprovalId(self.last_approval.load(Acquire));
         if last == ApprovalId::default() {
-            return SettledApprovals::default();
+            return ApprovalReport { leader, ..ApprovalReport::default() };
         }
 
         let mut open = Vec::new();
@@ -258,7 +259,7 @@ impl Draws {
             open.extend(shard.open_approvals());
         }
         open.sort_unstable();
-        SettledApprovals { last, open }
+        ApprovalReport { last, open, leader }
     }
 }
 

@@ -10,9 +10,6 @@ use state::draws::refill_ns;
 use state::ids::Tokens;
 use world::BootNs;
 
-/// How long a rejection is cached. It is short because the limit may be raised meanwhile.
-pub const REJECTION_TTL: Duration = Duration::from_secs(1);
-
 /// The leader's rejection of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderRejection {

@@ -74,7 +74,7 @@ pub mod kind {
     pub const DRAWS: u16 = 23;
     /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`.
     pub const ASK_V4: u16 = 24;
-    /// Like [`DRAWS`], followed by [`state::approvals::SettledApprovals`].
+    /// Like [`DRAWS`], followed by [`state::approvals::ApprovalReport`].
     pub const DRAWS_V2: u16 = 25;
     /// [`state::approvals::ApprovalRequest`] → `super::draws::ApprovalResponseV1`.
     pub const APPROVE: u16 = 26;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use state::approvals::SettledApprovals;
+use config::protocol::{Feature, ProtocolVersion};
 use state::codec;
 use state::command::Register;
 use state::draws::{DrawReport, ReportPace};
@@ -49,11 +49,10 @@ pub(crate) async fn report_draws(
     if raft_node.is_leader() {
         return raft_node.call_slot(|reply| SlotRequest::Draws(raft_node.raft_id, report, pace, reply)).await;
     }
-    // A node requests approvals only once every member supports them.
-    let (kind, request) = if report.settled == SettledApprovals::default() {
-        (kind::DRAWS, codec::encode(&(&report, pace)))
+    let (kind, request) = if context.view.borrow().protocol.supports(Feature::Approvals) {
+        (kind::DRAWS_V2, codec::encode(&(&report, pace, &report.approvals)))
     } else {
-        (kind::DRAWS_V2, codec::encode(&(&report, pace, &report.settled)))
+        (kind::DRAWS, codec::encode(&(&report, pace)))
     };
     let response: DrawResponseV1 = call(context, &raft_node, kind, request).await?;
     response.map_err(LeaseError::from)

@@ -218,8 +218,8 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
             serve_draws(context, member, report, pace).await
         }
         kind::DRAWS_V2 => {
-            let (report, pace, settled) = read(payload)?;
-            serve_draws(context, member, DrawReport { settled, ..report }, pace).await
+            let (report, pace, approvals) = read(payload)?;
+            serve_draws(context, member, DrawReport { approvals, ..report }, pace).await
         }
         kind::APPROVE => {
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::DRAWN_KEYS_MAX;
 use crate::approvals::{
-    ApprovalId, ApprovalReply, ApprovalRequest, CAP_MAX, SettledApprovals, Shortage, TokensByKey,
+    ApprovalId, ApprovalReply, ApprovalReport, ApprovalRequest, CAP_MAX, LeaderDistance, Shortage,
+    TokensByKey,
 };
 use crate::draws::DrawReport;
 use crate::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
@@ -21,9 +22,11 @@ use crate::ledger::rules::{Rule, holds};
 use crate::shadow::BucketView;
 use crate::times::ns;
 
-/// Requests for the last tokens wait this long for a handover. After that, some node is probably down, and the
-/// expiry of its permit will cost those tokens anyway.
-const HANDOVER_WAIT_MAX: Duration = Duration::from_millis(250);
+/// The bounds of how long requests for the last tokens wait for a handover. After that, some node is probably
+/// down, and the expiry of its permit will cost those tokens anyway.
+const HANDOVER_WAIT: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// The slowest node may take this many times as long to confirm a handover as the quickest.
+const CONFIRMATION_SPREAD: u64 = 5;
 /// More than a correct node can have unbooked.
 const SESSION_APPROVALS_MAX: u64 = DRAWN_KEYS_MAX as u64 * CAP_MAX;
 /// The most keys that one entry constrains ahead of need.
@@ -33,6 +36,10 @@ const CONSTRAINED_MAX: usize = 128;
 pub(crate) struct Approvals {
     /// The table of this leader's newest handover, once that is applied.
     handover: Option<Revision>,
+    /// The time until the first node had confirmed it.
+    first_confirmation_ns: Option<u64>,
+    /// By each session's last report.
+    distances: BTreeMap<SessionId, LeaderDistance>,
     by_session: BTreeMap<SessionId, SessionApprovals>,
     /// The sums of `by_session`.
     by_key: TokensByKey,
@@ -44,7 +51,7 @@ pub(crate) struct Approvals {
 struct SessionApprovals {
     costs: BTreeMap<ApprovalId, TokensByKey>,
     /// The number of the session's report that is on its way to the ledger, and what it settles.
-    report: Option<(u64, SettledApprovals)>,
+    report: Option<(u64, ApprovalReport)>,
 }
 
 /// The decision on one key of a request.
@@ -56,13 +63,36 @@ enum Decision {
 }
 
 impl Approvals {
-    /// Whether one of this leader's entries has begun a handover.
-    pub fn has_begun_handover(&self) -> bool {
-        self.handover.is_some()
+    /// The handover that the next entry must begin, if any: whether there are approvals from then on. An entry in
+    /// flight may be lost, so each one begins the handover until one is applied.
+    ///
+    /// The cap takes tokens from the draws, so a node that is too distant for approvals would wait more often.
+    /// Approvals therefore begin when all nodes are near, and end when one is distant.
+    pub fn due_handover(&self, ledger: &Ledger) -> Option<bool> {
+        let mut distances = ledger.permits().holders().map(|session| self.distances.get(&session).copied());
+        let wants_approvals = if ledger.has_approvals() {
+            distances.all(|distance| distance != Some(LeaderDistance::Distant))
+        } else {
+            ledger.permits().count() > 0 && distances.all(|distance| distance == Some(LeaderDistance::Near))
+        };
+
+        let has_predecessor = ledger.handover().is_some() && self.handover.is_none();
+        (has_predecessor || wants_approvals != ledger.has_approvals()).then_some(wants_approvals)
     }
 
     pub fn on_handover_begun(&mut self, table: Revision) {
         self.handover = Some(table);
+        self.first_confirmation_ns = None;
+    }
+
+    /// Call after each of this leader's entries.
+    pub fn time_handover(&mut self, ledger: &Ledger) {
+        if self.first_confirmation_ns.is_none()
+            && let Some(since) = self.handover_since(ledger)
+            && ledger.permits().synced().any(|synced| Some(synced.table) >= self.handover)
+        {
+            self.first_confirmation_ns = Some(ledger.cluster_time().0 - since.0);
+        }
     }
 
     /// An entry's result is unknown. It may yet grant tokens, which only a later handover is certain to see.
@@ -87,7 +117,10 @@ impl Approvals {
         if ledger.handover().is_none() || self.is_handed_over(ledger) {
             return false;
         }
-        self.handover_since(ledger).is_none_or(|since| now.0 < since.0.saturating_add(ns(HANDOVER_WAIT_MAX)))
+        let expected_ns =
+            self.first_confirmation_ns.map_or(u64::MAX, |first| first.saturating_mul(CONFIRMATION_SPREAD));
+        let wait_ns = expected_ns.clamp(ns(HANDOVER_WAIT.0), ns(HANDOVER_WAIT.1));
+        self.handover_since(ledger).is_none_or(|since| now.0 < since.0.saturating_add(wait_ns))
     }
 
     /// The unbooked approvals of a key.
@@ -196,7 +229,7 @@ impl Approvals {
     /// Forgets an approval that its node will never spend.
     pub fn cancel(&mut self, session: SessionId, id: ApprovalId) {
         if let Some(costs) = self.by_session.get_mut(&session).and_then(|session| session.costs.remove(&id)) {
-            subtract(&mut self.by_key, &costs);
+            subtract(&mut self.by_key, costs);
         }
     }
 
@@ -205,7 +238,10 @@ impl Approvals {
         // The session's previous report may be applied by now.
         self.forget_settled(ledger);
 
-        let settled = std::mem::take(&mut report.settled);
+        let settled = std::mem::take(&mut report.approvals);
+        self.distances
+            .retain(|session, _| *session != report.session && ledger.permits().is_held_by(*session));
+        self.distances.extend(settled.leader.map(|distance| (report.session, distance)));
         if let Some(session) = self.by_session.get_mut(&report.session) {
             session.report = Some((report.seq, settled));
         }
@@ -222,21 +258,22 @@ impl Approvals {
             }
 
             let is_settled =
-                |id| !has_permit || applied.as_ref().is_some_and(|(_, settled)| settled.contains(id));
-            for (_, costs) in session.costs.extract_if(.., |id, _| is_settled(*id)) {
-                subtract(&mut self.by_key, &costs);
-            }
+                |id, key| !has_permit || applied.as_ref().is_some_and(|(_, report)| report.settles(id, key));
+            session.costs.retain(|id, costs| {
+                subtract(&mut self.by_key, costs.extract_if(.., |key, _| is_settled(*id, *key)));
+                !costs.is_empty()
+            });
             !session.costs.is_empty()
         });
     }
 }
 
-fn subtract(sums: &mut TokensByKey, costs: &TokensByKey) {
+fn subtract(sums: &mut TokensByKey, costs: impl IntoIterator<Item = (Key, Tokens)>) {
     for (key, cost) in costs {
-        let sum = sums.get_mut(key).expect("every approval is in the sums");
+        let sum = sums.get_mut(&key).expect("every approval is in the sums");
         *sum -= cost;
         if *sum == 0 {
-            sums.remove(key);
+            sums.remove(&key);
         }
     }
 }

@@ -99,7 +99,7 @@ impl Lender {
         let pushes = sizing.recalls;
         self.demands.prune(now);
         if has_content && !self.took_change && state.protocol().supports(Feature::Approvals) {
-            draft.add_approvals(&mut self.approvals);
+            draft.add_approvals(state, &mut self.approvals);
         }
         let mut output = LenderOutput { entry: None, replies: draft.replies, pushes };
 
@@ -312,11 +312,10 @@ impl Draft {
     }
 
     /// Call after the last grant is decided.
-    fn add_approvals(&mut self, approvals: &mut Approvals) {
+    fn add_approvals(&mut self, state: &State, approvals: &mut Approvals) {
         let approved = self.pending.granted_keys.iter().map(|key| (*key, approvals.tokens(*key)));
         self.entry.approvals = ApprovalsChange {
-            // An entry in flight may be lost, so each one begins a handover until one is applied.
-            begins_handover: !approvals.has_begun_handover(),
+            handover: approvals.due_handover(state.ledger()),
             approved: approved.filter(|(_, tokens)| *tokens > 0).collect(),
             constrained: approvals.take_constrained(),
         };

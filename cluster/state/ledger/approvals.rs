@@ -79,25 +79,35 @@ pub struct Shortage {
     pub retry_after_ns: u64,
 }
 
-/// The approvals that are void, or spent and booked with a report: all up to `last`, except the `open` ones.
-/// This is also its wire layout.
+/// What a node tells the leader beside a report of draws. This is also its wire layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SettledApprovals {
+pub struct ApprovalReport {
+    /// All approvals up to this one are void, or spent and booked with the report, except for the `open` keys.
     pub last: ApprovalId,
     /// Ascending.
-    pub open: Vec<ApprovalId>,
+    pub open: Vec<(ApprovalId, Key)>,
+    /// `None` while the node is not sure.
+    pub leader: Option<LeaderDistance>,
 }
 
-impl SettledApprovals {
-    pub(crate) fn contains(&self, id: ApprovalId) -> bool {
-        id <= self.last && self.open.binary_search(&id).is_err()
+impl ApprovalReport {
+    pub(crate) fn settles(&self, id: ApprovalId, key: Key) -> bool {
+        id <= self.last && self.open.binary_search(&(id, key)).is_err()
     }
+}
+
+/// Whether a node's round trip to the leader is short enough for approvals. This is also its wire layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LeaderDistance {
+    Near,
+    Distant,
 }
 
 /// The part of a log entry that concerns approvals. This is also its stored layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalsChange {
-    pub begins_handover: bool,
+    /// Begins a handover, with whether there are approvals from then on.
+    pub handover: Option<bool>,
     /// The unbooked approvals of the keys of which the entry grants tokens.
     pub approved: TokensByKey,
     /// Keys that approvals are draining. No request waits for their set-aside yet.
@@ -124,9 +134,14 @@ impl Ledger {
         self.handover
     }
 
-    /// Adds a limit table, which voids the approvals of all earlier leaders. Returns its revision.
-    pub(crate) fn begin_handover(&mut self) -> Revision {
-        self.tables.amend(self.cluster_time, ChangeRule::Approvals, self.tables.newest().removed.clone());
+    pub(crate) fn has_approvals(&self) -> bool {
+        self.tables.newest().rule == ChangeRule::Approvals
+    }
+
+    /// Adds a limit table, which voids all earlier approvals. Returns its revision.
+    pub(crate) fn begin_handover(&mut self, has_approvals: bool) -> Revision {
+        let rule = if has_approvals { ChangeRule::Approvals } else { ChangeRule::Draws };
+        self.tables.amend(self.cluster_time, rule, self.tables.newest().removed.clone());
 
         let table = self.tables.newest().revision;
         self.handover = Some(Handover { table, since: self.cluster_time });

@@ -46,6 +46,10 @@ impl DrawPermits {
         self.held.contains_key(&session)
     }
 
+    pub(crate) fn holders(&self) -> impl Iterator<Item = SessionId> {
+        self.held.keys().copied()
+    }
+
     /// The number of the session's last applied report, or 0.
     pub fn last_report(&self, session: SessionId) -> u64 {
         self.last_reports.get(&session).copied().unwrap_or(0)
@@ -62,7 +66,7 @@ impl DrawPermits {
     }
 
     /// The synced version of each permit.
-    pub(super) fn synced(&self) -> impl Iterator<Item = DrawVersion> {
+    pub(crate) fn synced(&self) -> impl Iterator<Item = DrawVersion> {
         self.held.values().map(|permit| permit.synced)
     }
 

@@ -13,7 +13,7 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::Ledger;
-use super::approvals::{SettledApprovals, TokensByKey};
+use super::approvals::{ApprovalReport, TokensByKey};
 use super::bucket::{Bucket, Tally, signed};
 use super::rules::{Rule, holds};
 use super::tables::Table;
@@ -98,9 +98,9 @@ pub struct DrawReport {
     pub is_last: bool,
     /// At most [`DrawReport::ITEMS_MAX`]. They include the approved tokens that the node has spent.
     pub draws: Vec<(Key, Tokens)>,
-    /// What the leader may forget once the report is applied. It is sent beside the report, and not logged.
+    /// It is sent beside the report, and not logged.
     #[serde(skip)]
-    pub settled: SettledApprovals,
+    pub approvals: ApprovalReport,
 }
 
 impl DrawReport {
@@ -264,6 +264,11 @@ impl Ledger {
     fn book_draw(&mut self, key: Key, tokens: Tokens) {
         let mut tally = Tally::default();
         let Some(mut bucket) = self.open_uncapped(key, &mut tally) else { return };
+        if self.has_approvals() {
+            // Such a key has no leases, which would lift its constraint.
+            self.lift_constraint_if_refilled(key, &mut bucket);
+        }
+
         tally.spent += i128::from(bucket.take_drawn(tokens));
         self.store(key, bucket, &tally);
     }

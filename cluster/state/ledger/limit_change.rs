@@ -23,7 +23,7 @@ pub(crate) enum ChangeRule {
     /// From protocol 9: as `KeepSpent`, but nodes have draws in place of allowances, and expired tokens are
     /// never debt.
     Draws,
-    /// From the first handover: as `Draws`, but nodes may also spend the leader's approvals.
+    /// From protocol 12, while all nodes are near the leader: as `Draws`, but nodes may also spend the leader's approvals.
     Approvals,
 }
 

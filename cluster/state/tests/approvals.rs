@@ -8,7 +8,9 @@ use world::MonoNs;
 
 use super::draws::rig::{EXPIRY, Rig};
 use super::fixture::{MS, S, key_of, limit, through_snapshot};
-use crate::approvals::{ApprovalId, ApprovalReply, ApprovalRequest, SettledApprovals, Shortage, TokensByKey};
+use crate::approvals::{
+    ApprovalId, ApprovalReply, ApprovalReport, ApprovalRequest, LeaderDistance, Shortage, TokensByKey,
+};
 use crate::clock::ClusterClock;
 use crate::command::{Command, Outcome, Stamped};
 use crate::draws::{DrawReport, ReportPace};
@@ -26,6 +28,9 @@ struct Leader {
     clock: ClusterClock,
     last_id: u64,
     last_batch: u64,
+    /// What the next reports say.
+    distance: Option<LeaderDistance>,
+    open: Vec<(ApprovalId, Key)>,
 }
 
 fn member(node: usize) -> RaftId {
@@ -37,11 +42,23 @@ impl Leader {
     fn new(limit: Limit) -> Self {
         let mut clock = ClusterClock::restarted(ClusterTime(0), 0, MonoNs(0));
         clock.lead(TERM, 0);
-        let mut leader =
-            Self { rig: Rig::new(limit), lender: Lender::new(TERM), clock, last_id: 0, last_batch: 0 };
-        leader.restart();
-        (0..3).for_each(|node| leader.report(node, &[]));
+        let mut leader = Self {
+            rig: Rig::new(limit),
+            lender: Lender::new(TERM),
+            clock,
+            last_id: 0,
+            last_batch: 0,
+            distance: Some(LeaderDistance::Near),
+            open: Vec::new(),
+        };
+        // The first round begins the handover, and the second confirms it.
+        leader.report_all();
+        leader.report_all();
         leader
+    }
+
+    fn report_all(&mut self) {
+        (0..3).for_each(|node| self.report(node, &[]));
     }
 
     /// Loses its memory, and begins a handover in the same term.
@@ -70,8 +87,9 @@ impl Leader {
 
     /// Commits a report that settles all approvals so far.
     fn report(&mut self, node: usize, draws: &[(Key, Tokens)]) {
-        let settled = SettledApprovals { last: ApprovalId(self.last_id), open: Vec::new() };
-        let report = DrawReport { settled, ..self.rig.next_report(node, draws) };
+        let approvals =
+            ApprovalReport { last: ApprovalId(self.last_id), open: self.open.clone(), leader: self.distance };
+        let report = DrawReport { approvals, ..self.rig.next_report(node, draws) };
         let now = self.now();
         let state = &self.rig.cluster.state;
         assert_eq!(
@@ -214,8 +232,15 @@ fn approvals_that_drain_a_key_constrain_it_without_hurrying_the_nodes() {
     // A request that needs the set-aside does hurry them.
     assert!(leader.lease(1, "a", 5).hold);
     assert_eq!(leader.rig.cluster.state.ledger().awaited_constraint(), 1);
-    (0..3).for_each(|node| leader.report(node, &[]));
+    leader.report_all();
     leader.spend("a", 5);
+
+    // The next approval after the refill lets nodes draw again.
+    leader.rig.now += 3 * S;
+    leader.report_all();
+    assert_eq!(leader.rig.draw_limit(key_of("a")), 0);
+    leader.spend("a", 1);
+    assert_eq!(leader.rig.draw_limit(key_of("a")), 1);
 }
 
 #[test]
@@ -236,6 +261,7 @@ fn a_restarted_leader_approves_once_every_node_has_reported() {
 fn the_last_token_is_awaited_for_a_moment_of_a_handover_and_then_presumed_spent() {
     let mut leader = Leader::new(FIVE_PER_MINUTE);
     leader.restart();
+    leader.report(0, &[]);
     let early = leader.lease(0, "a", 5);
     assert_eq!((early.grant, early.hold, early.is_undecided), (0, true, true));
 
@@ -244,6 +270,49 @@ fn the_last_token_is_awaited_for_a_moment_of_a_handover_and_then_presumed_spent(
     let late = leader.lease(0, "a", 5);
     assert_eq!((late.grant, late.hold, late.is_undecided), (0, false, false));
     assert_eq!(leader.lease(0, "a", 4).grant, 4);
+}
+
+#[test]
+fn slow_commits_prolong_the_wait_for_a_handover() {
+    let mut leader = Leader::new(FIVE_PER_MINUTE);
+    leader.restart();
+    leader.rig.now += 150 * MS;
+    leader.report(0, &[]);
+
+    leader.rig.now += 450 * MS;
+
+    assert!(leader.lease(0, "a", 5).hold);
+}
+
+#[test]
+fn a_distant_node_ends_the_approvals_until_all_nodes_are_near() {
+    let mut leader = Leader::new(limit(10, 10));
+    leader.spend("a", 3);
+    leader.report(0, &[(key_of("a"), 2)]);
+    assert_eq!(leader.rig.draw_limit(key_of("a")), 0);
+
+    leader.distance = Some(LeaderDistance::Distant);
+    leader.report(2, &[]);
+    leader.report_all();
+    assert!(!leader.approves(0, "b"));
+    assert_eq!(leader.rig.draw_limit(key_of("a")), 1, "draws no longer leave the cap");
+    through_snapshot(&leader.rig.cluster.state);
+
+    leader.distance = Some(LeaderDistance::Near);
+    leader.report_all();
+    leader.report_all();
+    assert!(leader.approves(0, "b"));
+}
+
+#[test]
+fn a_report_can_settle_one_key_of_an_approval() {
+    let mut leader = Leader::new(FIVE_PER_MINUTE);
+    assert_matches!(leader.request(1, &[("a", 1), ("b", 1)]), ApprovalReply::Approved { .. });
+
+    leader.open = vec![(ApprovalId(leader.last_id), key_of("b"))];
+    leader.report(1, &[(key_of("a"), 1)]);
+
+    assert_eq!(["a", "b"].map(|tenant| leader.approves(2, tenant)), [true, false]);
 }
 
 #[test]

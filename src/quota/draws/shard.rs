@@ -160,9 +160,10 @@ impl DrawShard {
     }
 
     /// The approvals that may still be spent, or that no report has yet.
-    pub(super) fn open_approvals(&self) -> impl Iterator<Item = ApprovalId> {
-        let spent = self.keys.values().flat_map(|drawn| &drawn.approvals).copied();
-        self.requested.iter().map(|it| it.id).chain(spent)
+    pub(super) fn open_approvals(&self) -> impl Iterator<Item = (ApprovalId, Key)> {
+        let spent =
+            self.keys.iter().flat_map(|(key, drawn)| drawn.approvals.iter().map(move |id| (*id, *key)));
+        self.requested.iter().map(|it| (it.id, it.key)).chain(spent)
     }
 
     pub(super) fn is_permitted(&self, now: BootNs) -> bool {

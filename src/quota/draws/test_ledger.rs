@@ -69,7 +69,7 @@ impl TestLedger {
     }
 
     pub fn begin_handover(&mut self, now: BootNs) -> Arc<LedgerReplica> {
-        let approvals = ApprovalsChange { begins_handover: true, ..ApprovalsChange::default() };
+        let approvals = ApprovalsChange { handover: Some(true), ..ApprovalsChange::default() };
         self.commit(Stamped { approvals, ..entry(now) }, now)
     }
 

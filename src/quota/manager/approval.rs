@@ -18,7 +18,7 @@ use world::{BootNs, HISTORY};
 use super::actor::Msg;
 use super::{QuotaManager, exceeded, limit_in};
 use crate::draws::{Approval, Draw};
-use crate::rejection::{LeaderRejection, REJECTION_TTL};
+use crate::rejection::LeaderRejection;
 use crate::rule::{Charge, QuotaError, QuotaStatus, Violation};
 
 /// The most requests of one node that wait for an approval. Further ones wait for leases, which are batched.
@@ -209,7 +209,8 @@ impl QuotaManager {
                     available: shortage.available,
                     retry_at: now.plus(retry_after),
                 };
-                entry.cache_rejection(rejection, now.plus(retry_after.min(REJECTION_TTL)));
+                // The approvals behind the shortage may become void. Once they are booked, the replica rejects.
+                entry.cache_rejection(rejection, now.plus(retry_after.min(ReportPace::Regular.interval())));
                 if entry.record_rejection(charge, now) {
                     self.wake(charge.key);
                 }

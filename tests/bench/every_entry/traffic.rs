@@ -68,7 +68,7 @@ impl Gateway {
             synced: bench.large.state.ledger().draw_version(),
             is_last: false,
             draws: keys.iter().map(|key| (*key, 3)).collect(),
-            settled: Default::default(),
+            approvals: Default::default(),
         };
         let draws = DrawsChange { reports: vec![report], constrained: constrained.to_vec() };
         // A leader constrains at most 128 keys ahead of need.

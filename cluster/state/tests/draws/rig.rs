@@ -49,7 +49,7 @@ impl Rig {
             synced: ledger.draw_version(),
             is_last: false,
             draws: draws.to_vec(),
-            settled: Default::default(),
+            approvals: Default::default(),
         }
     }
 

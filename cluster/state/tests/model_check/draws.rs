@@ -76,6 +76,7 @@ const ONE_NODE: Bounds = Bounds {
     elections: 0,
     leader_lags: 0,
     proposals: 0,
+    toggles: 0,
 };
 const TWO_NODES: Bounds = Bounds { nodes: 2, permits: 2, ..ONE_NODE };
 
@@ -146,14 +147,13 @@ const TWO_TERMS: Bounds = Bounds { elections: 1, leader_lags: 1, approvals: 3, .
 const THREE_TERMS: Bounds =
     Bounds { limit: limit(1, 3), nodes: 2, permits: 2, elections: 2, approvals: 4, drains: 0, ..APPROVALS };
 const APPROVED_BEFORE_CRASH: Bounds = Bounds { limit: limit(1, 9), ticks: 3, reports: 1, ..APPROVALS };
-const APPROVED_BEFORE_LOWERING: Bounds = Bounds {
-    limit: limit(1, 9),
-    later_limits: &[Some(limit(1, 3)), Some(limit(1, 9))],
-    leader_lags: 1,
-    ..APPROVALS
-};
+const APPROVED_BEFORE_LOWERING: Bounds =
+    Bounds { limit: limit(1, 9), later_limits: &[Some(limit(1, 3)), Some(limit(1, 9))], ..APPROVALS };
 const APPROVALS_AND_SHARES: Bounds =
-    Bounds { limit: limit(4, 32), ticks: 1, reports: 1, share_requests: 1, lease_requests: 1, ..APPROVALS };
+    Bounds { limit: limit(4, 32), ticks: 1, reports: 1, share_requests: 1, ..APPROVALS };
+const APPROVALS_AND_LEASES: Bounds =
+    Bounds { ticks: 1, reports: 1, drains: 0, lease_requests: 2, ..APPROVALS };
+const TOGGLED: Bounds = Bounds { toggles: 2, ..APPROVALS };
 const UPGRADE: Bounds = Bounds { starts_with_approvals: false, elections: 1, reports: 3, ..APPROVALS };
 
 // A different state count means that the model or the ledger has changed. Check that this is intended before
@@ -256,47 +256,55 @@ fn the_switch_from_allowances_never_admits_too_much() {
 
 #[test]
 fn approvals_of_the_last_tokens_never_admit_too_much() {
-    assert_eq!(search(&APPROVED_LAST_TOKENS), Ok(0));
+    assert_eq!(search(&APPROVED_LAST_TOKENS), Ok(34_068));
 }
 
 #[test]
 fn approvals_for_two_nodes_never_admit_too_much() {
-    assert_eq!(search(&APPROVED_FOR_TWO), Ok(0));
+    assert_eq!(search(&APPROVED_FOR_TWO), Ok(40_514));
 }
 
 #[test]
 fn approvals_beside_a_grant_in_flight_never_admit_too_much() {
-    assert_eq!(search(&GRANT_IN_FLIGHT), Ok(0));
+    assert_eq!(search(&GRANT_IN_FLIGHT), Ok(15_001));
 }
 
 #[test]
 fn a_deposed_leader_that_keeps_approving_never_admits_too_much() {
-    assert_eq!(search(&TWO_TERMS), Ok(0));
+    assert_eq!(search(&TWO_TERMS), Ok(147_697));
 }
 
 #[test]
 fn two_deposed_leaders_never_admit_too_much() {
-    assert_eq!(search(&THREE_TERMS), Ok(0));
+    assert_eq!(search(&THREE_TERMS), Ok(14_097));
 }
 
 #[test]
 fn approvals_for_a_node_that_crashes_or_pauses_never_admit_too_much() {
-    assert_eq!(search(&APPROVED_BEFORE_CRASH), Ok(0));
+    assert_eq!(search(&APPROVED_BEFORE_CRASH), Ok(49_703));
 }
 
 #[test]
 fn approvals_across_a_lowered_and_raised_burst_never_admit_too_much() {
-    assert_eq!(search(&APPROVED_BEFORE_LOWERING), Ok(0));
+    assert_eq!(search(&APPROVED_BEFORE_LOWERING), Ok(134_179));
 }
 
 #[test]
 fn approvals_beside_a_lease_and_a_rate_share_never_admit_too_much() {
-    assert_eq!(search(&APPROVALS_AND_SHARES), Ok(0));
+    assert_eq!(
+        [APPROVALS_AND_LEASES, APPROVALS_AND_SHARES].map(|bounds| search(&bounds)),
+        [Ok(14_435), Ok(81_774)]
+    );
+}
+
+#[test]
+fn approvals_that_end_and_begin_again_never_admit_too_much() {
+    assert_eq!(search(&TOGGLED), Ok(13_154));
 }
 
 #[test]
 fn the_switch_to_approvals_never_admits_too_much() {
-    assert_eq!(search(&UPGRADE), Ok(0));
+    assert_eq!(search(&UPGRADE), Ok(4_540));
 }
 
 #[test]
@@ -362,6 +370,7 @@ fn large_bounds() -> impl Strategy<Value = Bounds> {
         elections: 3,
         leader_lags: 3,
         proposals: 3,
+        toggles: 2,
     };
     (1..=5_usize, 3..=48_u64, prop_oneof![Just(0), 1..=CHANGES.len()], any::<bool>()).prop_map(bounds)
 }

@@ -10,7 +10,10 @@ use world::{BootNs, HISTORY};
 
 use super::KeyState;
 use crate::pace::Cycle;
-use crate::rejection::{LeaderRejection, REJECTION_TTL};
+use crate::rejection::LeaderRejection;
+
+/// How long a rejection is cached. It is short because the limit may be raised meanwhile.
+const REJECTION_TTL: Duration = Duration::from_secs(1);
 
 /// What a reply means for waiting requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -339,7 +339,7 @@ fn a_whole_limit_continues_from_the_level_of_the_replica() {
             synced,
             is_last: false,
             draws,
-            settled: Default::default(),
+            approvals: Default::default(),
         };
         bench.lease_client.replica = ledger.book(report, bench.now);
     }

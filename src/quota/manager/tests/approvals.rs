@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use state::approvals::{SettledApprovals, Shortage};
+use state::approvals::{ApprovalReport, LeaderDistance, Shortage};
 use state::ids::Revision;
 use state::times::{APPROVAL_TIMEOUT, ns};
 use tokio::time::sleep;
@@ -84,7 +84,10 @@ async fn an_approved_token_is_spent_without_the_actor_and_reported_soon() {
     let script = fixture.script();
     let report = script.reports.iter().find(|report| !report.draws.is_empty()).expect("it is reported");
     assert_eq!(report.draws, [(charge().key, 1)]);
-    assert_eq!(report.settled, SettledApprovals { last: ApprovalId(1), open: Vec::new() });
+    assert_eq!(
+        report.approvals,
+        ApprovalReport { last: ApprovalId(1), open: Vec::new(), leader: Some(LeaderDistance::Near) }
+    );
     assert_eq!(script.cancelled, []);
 }
 
@@ -97,8 +100,8 @@ async fn an_approval_stays_open_until_it_is_dropped_and_is_then_cancelled() {
     let pending =
         fixture.quota_manager.reserve_for(None, &charges, Instant::now()).await.expect("it is approved");
     sleep(Duration::from_secs(2)).await;
-    let open = || fixture.script().reports.last().expect("it reports every second").settled.open.clone();
-    assert_eq!(open(), [ApprovalId(1)]);
+    let open = || fixture.script().reports.last().expect("it reports every second").approvals.open.clone();
+    assert_eq!(open(), [(ApprovalId(1), charge().key)]);
 
     drop(pending);
     assert_eq!(fixture.script().cancelled, [ApprovalId(1)]);

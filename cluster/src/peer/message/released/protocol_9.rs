@@ -21,7 +21,7 @@ fn draws_keep_their_bytes() {
         synced,
         is_last: false,
         draws: vec![(key, 8)],
-        settled: Default::default(),
+        approvals: Default::default(),
     };
     released.check((report.clone(), ReportPace::Regular));
 

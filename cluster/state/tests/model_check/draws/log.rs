@@ -27,7 +27,8 @@ pub enum Entry {
     Drain(SessionId, TokensByKey),
     Lease(Holder, Request, TokensByKey),
     Share(Holder, Request, TokensByKey),
-    Handover,
+    /// With whether there are approvals afterwards.
+    Handover(bool),
     /// `None` removes the quota.
     SetLimit(Option<Limit>),
     EnableDraws,
@@ -103,7 +104,7 @@ fn apply(ledger: &mut Ledger, stamp: ClusterTime, entry: Entry) -> EntryOutcome 
         Entry::Share(holder, request, approved) => {
             outcome.holder.insert(holder).request_share(ledger, request, &approved)
         }
-        Entry::Handover => drop(ledger.begin_handover()),
+        Entry::Handover(has_approvals) => drop(ledger.begin_handover(has_approvals)),
         Entry::SetLimit(Some(limit)) => ledger.set_limits(EffectiveLimits::of(KEY.limit, limit)),
         Entry::SetLimit(None) => ledger.set_limits(EffectiveLimits::default()),
         Entry::EnableDraws => ledger.enable_draws(),

@@ -44,6 +44,7 @@ pub struct Bounds {
     pub elections: u8,
     pub leader_lags: u8,
     pub proposals: u8,
+    pub toggles: u8,
 }
 
 /// A `usize` is the index of a node.
@@ -88,6 +89,8 @@ pub enum Event {
     CancelApproval(usize),
     /// As `ChangeLeader`, with a handover. The old leader never learns of it.
     Elect,
+    /// The leader ends the approvals, or begins them again.
+    ToggleApprovals,
     /// The leader stops applying its entries, until `LeaderCatchesUp`.
     LeaderLags,
     LeaderCatchesUp,
@@ -150,7 +153,7 @@ impl Model {
 
         let mut model = Self { log: Log::new(ledger), env, trace: Vec::new() };
         if bounds.starts_with_approvals {
-            model.begin_handover();
+            model.begin_handover(true);
         }
         // The first round begins the permits, and the second syncs the resulting table.
         for index in (0..bounds.permits).chain(0..bounds.permits) {
@@ -171,6 +174,7 @@ impl Model {
         let candidates = [
             (Event::Elect, left.elections > 0 && has_draws),
             (Event::LeaderLags, left.leader_lags > 0 && has_approvals && leader.stale_view.is_none()),
+            (Event::ToggleApprovals, left.toggles > 0 && has_draws && leader.stale_view.is_none()),
             (Event::LeaderCatchesUp, leader.stale_view.is_some()),
             (Event::ProposeDrain, left.proposals > 0 && has_approvals && leader.proposed.is_none()),
             (Event::CommitDrain, leader.proposed.is_some()),
@@ -344,8 +348,9 @@ impl Model {
                 self.stop_applying();
                 self.env.leaders.push(Leader::default());
                 self.env.leader_time_ns = self.log.ledger.cluster_time().0;
-                self.begin_handover();
+                self.begin_handover(true);
             }
+            Event::ToggleApprovals => self.begin_handover(!self.log.ledger.has_approvals()),
             Event::ChangeLimit => self.change_limit(),
             Event::EnableDraws => {
                 env.in_allowances = 0;
@@ -382,8 +387,8 @@ impl Model {
         self.env.leaders.last().expect("there is a leader")
     }
 
-    fn begin_handover(&mut self) {
-        self.commit(Entry::Handover);
+    fn begin_handover(&mut self, has_approvals: bool) {
+        self.commit(Entry::Handover(has_approvals));
         let handover = self.log.ledger.handover().expect("it has just begun");
         self.env.leader_mut().approvals.on_handover_begun(handover.table);
     }
@@ -489,6 +494,7 @@ impl Bounds {
             Event::Approve { .. } => self.approvals -= 1,
             Event::CancelApproval(_) => self.cancellations -= 1,
             Event::Elect => self.elections -= 1,
+            Event::ToggleApprovals => self.toggles -= 1,
             Event::LeaderLags => self.leader_lags -= 1,
             Event::ProposeDrain => self.proposals -= 1,
             _ => {}

@@ -3,7 +3,7 @@
 use world::BootNs;
 
 use super::{KEY, TICK_NS, VALID_TICKS};
-use crate::approvals::{ApprovalId, ApprovalRequest, SettledApprovals, TokensByKey};
+use crate::approvals::{ApprovalId, ApprovalReport, ApprovalRequest, TokensByKey};
 use crate::draws::{DrawReport, DrawVersion};
 use crate::ids::{ClusterTime, Revision, SessionId, Tokens};
 use crate::ledger::Ledger;
@@ -165,17 +165,17 @@ impl Node {
             self.spent_approvals.clear();
         }
 
-        let mut open: Vec<ApprovalId> = self.approvals.iter().map(|approval| approval.id).collect();
-        open.extend(&self.spent_approvals);
+        let ids = self.approvals.iter().map(|approval| &approval.id).chain(&self.spent_approvals);
+        let mut open = Vec::from_iter(ids.map(|id| (*id, KEY)));
         open.sort_unstable();
-        let settled = SettledApprovals { last: self.last_approval, open };
+        let approvals = ApprovalReport { last: self.last_approval, open, leader: None };
 
         let synced = self.oldest.unwrap_or(self.replica.version);
         let draws = if self.reported > 0 { vec![(KEY, self.reported)] } else { Vec::new() };
         self.seq += 1;
         self.renewed_ticks = VALID_TICKS;
         self.in_flight =
-            Some(DrawReport { session: self.session, seq: self.seq, synced, is_last, draws, settled });
+            Some(DrawReport { session: self.session, seq: self.seq, synced, is_last, draws, approvals });
     }
 
     pub fn set_replica(&mut self, replica: ReplicaReading) {
