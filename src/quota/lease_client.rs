@@ -277,6 +277,16 @@ impl LeaseClient {
         self.pump(now);
     }
 
+    /// Records a 429 of keys that this node has not tracked so far.
+    pub fn track_rejected(&mut self, now: BootNs, charges: &Charges) {
+        if !self.draining && self.track_keys(charges, now) {
+            for charge in charges {
+                self.keys[&charge.key].entry.record_rejection(charge, now);
+            }
+        }
+        self.pump(now);
+    }
+
     /// Handles the timer of [`Output::WakeAt`].
     pub fn on_timer(&mut self, now: BootNs) {
         self.armed = None;

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::approvals::approval_cap;
 use state::draws::{refill_ns, refill_within};
 use state::ids::Tokens;
 use state::replica::TokenLevel;
@@ -21,6 +22,8 @@ pub const TOP_UP_HORIZON: Duration = Duration::from_millis(200);
 
 /// A key that has had two 429s while this many tokens were refilled keeps exceeding its limit.
 const REPEAT_WINDOW_TOKENS: Tokens = 10;
+/// The shortest such window under a limit with approvals, of whose 429s a node knows only its own.
+const OWN_REPEAT_WINDOW: Duration = Duration::from_secs(3);
 /// The shortest `Retry-After`.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 
@@ -91,7 +94,13 @@ impl OverLimit {
         }
 
         let rejected_at = self.earlier_rejected_at.load(Relaxed);
-        rejected_at > 0 && now.since(BootNs(rejected_at)) < refill_ns(limit, REPEAT_WINDOW_TOKENS)
+        if rejected_at == 0 {
+            return false;
+        }
+
+        let ago_ns = now.since(BootNs(rejected_at));
+        ago_ns < refill_ns(limit, REPEAT_WINDOW_TOKENS)
+            || (ago_ns < ns(OWN_REPEAT_WINDOW) && approval_cap(limit) > 0)
     }
 
     /// Records a 429 of this node. Returns whether it starts the state.
@@ -144,5 +153,17 @@ mod tests {
     fn two_recent_rejections_rule_out_a_wait_only_if_the_shortest_retry_after_suffices() {
         assert_eq!([105, 109, 110].map(|second| waits_at(second, 1)), [false, false, true]);
         assert!(waits_at(105, 2));
+    }
+
+    #[test]
+    fn a_limit_with_approvals_remembers_two_rejections_for_three_seconds() {
+        let second = ns(Duration::from_secs(1));
+        let state = OverLimit::default();
+        state.earlier_rejected_at.store(100 * second, Relaxed);
+        let waits = |tokens, at| {
+            state.waits_for_refill(&Limit { tokens, per_ns: second, burst: tokens }, BootNs(at * second))
+        };
+
+        assert_eq!([waits(10, 102), waits(10, 103), waits(100, 102)], [false, true, true]);
     }
 }

@@ -41,6 +41,8 @@ pub(super) enum Msg {
     Low(Key),
     /// From a connection: the charge's key is drawn from often.
     Busy(Charge, WaiterPermit),
+    /// From a connection: the leader has rejected an approval of a key that has no entry to remember that.
+    Rejected(Option<TenantId>, Charge, WaiterPermit),
     /// From a connection: a draw must be reported sooner than the next report was due.
     DrawsDue,
     /// From a task of this actor: the leader has not queued a report of draws.
@@ -150,6 +152,10 @@ impl Actor for QuotaManagerActor {
                 state.on_busy_key(&myself, charge, now);
                 return Ok(());
             }
+            Msg::Rejected(tenant, charge, _permit) => {
+                state.on_rejected(&myself, tenant.as_ref(), charge, now);
+                return Ok(());
+            }
             Msg::DrawsDue => state.lease_client.pump(now),
             Msg::ReplicaChanged(_permit) => state.lease_client.pump(now),
             Msg::ReportFailed => state.lease_client.on_report_failed(now),
@@ -227,6 +233,22 @@ impl State {
             self.lease_client.track_busy(now, &charges);
         }
         self.process_outputs(myself, Some((None, &charges)));
+    }
+
+    fn on_rejected(
+        &mut self,
+        myself: &ActorRef<Msg>,
+        tenant: Option<&TenantId>,
+        charge: Charge,
+        now: BootNs,
+    ) {
+        self.set_counters(&charge);
+
+        let charges = Charges::from_iter([charge]);
+        if self.has_room_for(tenant, &charges) {
+            self.lease_client.track_rejected(now, &charges);
+        }
+        self.process_outputs(myself, Some((tenant, &charges)));
     }
 
     fn on_timer(&mut self, set_for: BootNs, now: BootNs) {

@@ -97,7 +97,7 @@ impl QuotaManager {
 
             match self.refill_wait(charges, &shortages) {
                 Some(wait) if !has_waited => sleep(wait).await,
-                _ => return self.reject_by_leader(charges, table, &shortages).map_or(Ok(None), Err),
+                _ => return self.reject_by_leader(tenant, charges, table, &shortages).map_or(Ok(None), Err),
             }
             has_waited = true;
         }
@@ -186,6 +186,7 @@ impl QuotaManager {
     /// Turns the leader's shortages into a rejection, and caches them. `None` if the limits may have changed since.
     fn reject_by_leader(
         &self,
+        tenant: Option<&TenantId>,
         charges: &[Charge],
         table: Revision,
         shortages: &BTreeMap<Key, Shortage>,
@@ -214,6 +215,8 @@ impl QuotaManager {
                 if entry.record_rejection(charge, now) {
                     self.wake(charge.key);
                 }
+            } else if let Some(permit) = self.shared.waiters.try_acquire(tenant, charge) {
+                self.notify(Msg::Rejected(tenant.cloned(), charge.clone(), permit));
             }
             drop(draws);
 

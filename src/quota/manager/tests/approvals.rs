@@ -138,13 +138,22 @@ async fn a_rejection_needs_no_batch_and_is_counted_once() {
 async fn a_request_waits_once_for_a_token_that_is_about_to_be_refilled() {
     let fixture = Fixture::with_approvals().await;
     let soon = Duration::from_millis(10);
-    fixture.will_reject(soon);
-    fixture.will_reject(soon);
+    let admit = async || fixture.quota_manager.admit(&[charge()]).await;
+
     fixture.will_reject(soon);
     fixture.will_approve(0);
+    assert_matches!(admit().await, Ok(_));
+    sleep(Duration::from_secs(1)).await;
 
-    assert_matches!(fixture.quota_manager.admit(&[charge()]).await, Err(QuotaError::Exceeded { .. }));
-    assert_matches!(fixture.quota_manager.admit(&[charge()]).await, Ok(_));
+    fixture.will_reject(soon);
+    fixture.will_reject(soon);
+    assert_matches!(admit().await, Err(QuotaError::Exceeded { .. }));
+    sleep(soon).await;
+
+    // After a 429, it does not wait at all.
+    fixture.will_reject(soon);
+    assert_matches!(admit().await, Err(QuotaError::Exceeded { .. }));
+    assert_eq!(fixture.script().requests.len(), 5);
     assert_eq!(fixture.batches(), 0);
 }
 
