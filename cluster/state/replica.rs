@@ -91,8 +91,11 @@ impl LedgerReplica {
         self.ledger.tables.newest().draw_size(key)
     }
 
-    /// The most tokens of `key` that the leader approves before some are booked.
+    /// The most tokens of `key` that the leader approves before some are booked. 0 during a handover.
     pub fn approval_cap(&self, key: Key) -> Tokens {
+        if self.ledger.awaits_handover() {
+            return 0;
+        }
         self.ledger.tables.newest().approval_cap(key)
     }
 
@@ -102,7 +105,8 @@ impl LedgerReplica {
         if !holds(Rule::NodeSpendsAreCapped) {
             return Tokens::MAX;
         }
-        self.approval_cap(key).max(self.ledger.tables.newest().draw_size(key))
+        let table = self.ledger.tables.newest();
+        table.approval_cap(key).max(table.draw_size(key))
     }
 
     /// The oldest table by which a decision of the leader still counts. A handover, an expired permit and a

@@ -303,7 +303,7 @@ impl LockedDraws<'_> {
             self.shard_of(draw.key).add_request(id, draw.key, draw.cost);
         }
         let costs = wanted.iter().map(|draw| (draw.key, draw.cost.into())).collect();
-        Some(ApprovalRequest { session, id, costs })
+        Some(ApprovalRequest { session, id, costs, recently_rejected: Vec::new() })
     }
 
     fn shard_of(&mut self, key: Key) -> &mut DrawShard {

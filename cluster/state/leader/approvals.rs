@@ -6,9 +6,12 @@
 //!
 //! `holds(Rule::…)` is always true outside tests.
 
+mod recent_rejections;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::recent_rejections::RecentRejections;
 use crate::DRAWN_KEYS_MAX;
 use crate::approvals::{
     ApprovalId, ApprovalReply, ApprovalReport, ApprovalRequest, CAP_MAX, LeaderDistance, Shortage,
@@ -45,6 +48,7 @@ pub(crate) struct Approvals {
     by_key: TokensByKey,
     /// Keys whose set-aside will soon be needed.
     to_constrain: BTreeSet<Key>,
+    recent_rejections: RecentRejections,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -155,6 +159,10 @@ impl Approvals {
             return ApprovalReply::NeedsLease;
         }
 
+        for key in &request.recently_rejected {
+            self.recent_rejections.insert(*key, now);
+        }
+
         let mut left = TokensByKey::new();
         let mut shortages = BTreeMap::new();
         for (&key, &cost) in &request.costs {
@@ -203,6 +211,7 @@ impl Approvals {
             return Decision::Short(Shortage {
                 available: u64::try_from(unspent).unwrap_or(0),
                 retry_after_ns,
+                is_recently_rejected: self.recent_rejections.contains(key, now),
             });
         }
 

@@ -56,6 +56,8 @@ pub struct ApprovalRequest {
     pub id: ApprovalId,
     /// The leader approves all of them or none.
     pub costs: TokensByKey,
+    /// Those of its keys for which the node has recently returned 429.
+    pub recently_rejected: Vec<Key>,
 }
 
 /// This is also its wire layout. `table` is the limit table by which the leader decided: a node ignores the
@@ -77,6 +79,8 @@ pub struct Shortage {
     pub available: Tokens,
     /// The time until the bucket has the cost.
     pub retry_after_ns: u64,
+    /// Some node has recently returned 429 for the key, so the request should not wait for the refill.
+    pub is_recently_rejected: bool,
 }
 
 /// What a node tells the leader beside a report of draws. This is also its wire layout.

@@ -104,8 +104,12 @@ impl Leader {
     fn request(&mut self, node: usize, costs: &[(&str, Tokens)]) -> ApprovalReply {
         self.last_id += 1;
         let costs = costs.iter().map(|(tenant, cost)| (key_of(tenant), *cost)).collect();
-        let request =
-            ApprovalRequest { session: self.rig.sessions[node], id: ApprovalId(self.last_id), costs };
+        let request = ApprovalRequest {
+            session: self.rig.sessions[node],
+            id: ApprovalId(self.last_id),
+            costs,
+            recently_rejected: Vec::new(),
+        };
         let now = self.now();
         let reply = self.lender.approve(&self.rig.cluster.state, &self.clock, member(node), request, now);
         reply.expect("the session is the node's")
@@ -163,7 +167,7 @@ fn the_whole_burst_is_approved_and_then_the_time_of_the_next_token_is_returned()
 
     leader.rig.now += 2 * S;
 
-    let shortage = Shortage { available: 0, retry_after_ns: 10 * S };
+    let shortage = Shortage { available: 0, retry_after_ns: 10 * S, is_recently_rejected: false };
     assert_matches!(leader.request(2, &[("a", 1)]), ApprovalReply::Rejected { shortages, .. } if shortages[&key_of("a")] == shortage);
 }
 
@@ -330,7 +334,12 @@ fn a_crash_costs_every_key_the_cap_or_a_larger_draw() {
 fn a_member_cannot_request_approvals_for_another() {
     let mut leader = Leader::new(FIVE_PER_MINUTE);
     let costs = TokensByKey::from([(key_of("a"), 1)]);
-    let request = ApprovalRequest { session: leader.rig.sessions[0], id: ApprovalId(1), costs };
+    let request = ApprovalRequest {
+        session: leader.rig.sessions[0],
+        id: ApprovalId(1),
+        costs,
+        recently_rejected: Vec::new(),
+    };
 
     let reply =
         leader.lender.approve(&leader.rig.cluster.state, &leader.clock, member(1), request, MonoNs(0));

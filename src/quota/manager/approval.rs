@@ -95,7 +95,7 @@ impl QuotaManager {
             request.is_declined = true;
             drop(request);
 
-            match self.refill_wait(charges, &shortages) {
+            match refill_wait(charges, &shortages) {
                 Some(wait) if !has_waited => sleep(wait).await,
                 _ => return self.reject_by_leader(tenant, charges, table, &shortages).map_or(Ok(None), Err),
             }
@@ -133,9 +133,16 @@ impl QuotaManager {
     /// `None` unless an approval could pay all that the request lacks.
     fn open_request(&self, charges: &[Charge], now: BootNs) -> Option<(OpenRequest<'_>, ApprovalRequest)> {
         let lacking = self.lacking_costs(charges, now)?;
-        let message = self.shared.draws.lock_for(&lacking).request_approval(now)?;
+        let mut message = self.shared.draws.lock_for(&lacking).request_approval(now)?;
 
-        let keys = lacking.iter().map(|draw| draw.key).collect();
+        let keys: SmallVec<Key, 3> = lacking.iter().map(|draw| draw.key).collect();
+        let entries = self.shared.entries.pin();
+        for key in &keys {
+            if entries.get(key).is_some_and(|entry| !entry.over_limit.waits_for_refill(&entry.limit(), now)) {
+                message.recently_rejected.push(*key);
+            }
+        }
+
         let request =
             OpenRequest { manager: self, session: message.session, id: message.id, keys, is_declined: false };
         Some((request, message))
@@ -166,21 +173,6 @@ impl QuotaManager {
             }
         }
         Some(lacking)
-    }
-
-    /// The time until all lacking tokens are refilled, if the request may wait for that.
-    fn refill_wait(&self, charges: &[Charge], shortages: &BTreeMap<Key, Shortage>) -> Option<Duration> {
-        let wait = Duration::from_nanos(shortages.values().map(|shortage| shortage.retry_after_ns).max()?);
-        let wait_max =
-            charges.iter().filter_map(|charge| charge.quota.wait).fold(REFILL_WAIT_MAX, Duration::min);
-        if wait >= wait_max {
-            return None;
-        }
-
-        let now = self.shared.world.clock.boot();
-        let entries = self.shared.entries.pin();
-        let mut lacking = shortages.keys().filter_map(|key| entries.get(key));
-        lacking.all(|entry| entry.over_limit.waits_for_refill(&entry.limit(), now)).then_some(wait)
     }
 
     /// Turns the leader's shortages into a rejection, and caches them. `None` if the limits may have changed since.
@@ -228,4 +220,15 @@ impl QuotaManager {
         tracing::debug!(target: HISTORY, "approvals of tokens rejected");
         if violated.is_empty() { None } else { Some(exceeded(violated)) }
     }
+}
+
+/// The time until all lacking tokens are refilled, if the request may wait for that.
+fn refill_wait(charges: &[Charge], shortages: &BTreeMap<Key, Shortage>) -> Option<Duration> {
+    if shortages.values().any(|shortage| shortage.is_recently_rejected) {
+        return None;
+    }
+
+    let wait = Duration::from_nanos(shortages.values().map(|shortage| shortage.retry_after_ns).max()?);
+    let wait_max = charges.iter().filter_map(|charge| charge.quota.wait).fold(REFILL_WAIT_MAX, Duration::min);
+    (wait < wait_max).then_some(wait)
 }

@@ -61,7 +61,11 @@ impl Fixture {
     }
 
     fn will_reject(&self, retry_after: Duration) {
-        let shortages = [(charge().key, Shortage { available: 0, retry_after_ns: ns(retry_after) })].into();
+        let shortages = [(
+            charge().key,
+            Shortage { available: 0, retry_after_ns: ns(retry_after), is_recently_rejected: false },
+        )]
+        .into();
         let reply = ApprovalReply::Rejected { table: self.table(), shortages };
         self.script().replies.push_back(reply);
     }
@@ -113,9 +117,12 @@ async fn an_approval_stays_open_until_it_is_dropped_and_is_then_cancelled() {
 async fn a_handover_voids_an_approval_in_transit() {
     let fixture = Fixture::with_approvals().await;
     fixture.will_approve(1);
-    fixture.begin_handover();
+    let charges = [charge()];
+    let mut request = Box::pin(fixture.quota_manager.admit(&charges));
+    assert!((&mut request).now_or_never().is_none());
 
-    let admission = fixture.quota_manager.admit(&[charge()]).await.expect("it gets a lease");
+    fixture.begin_handover();
+    let admission = request.await.expect("it gets a lease");
 
     assert!(admission.unleased.is_empty());
     assert_eq!(fixture.script().cancelled, [ApprovalId(1)]);
@@ -150,10 +157,12 @@ async fn a_request_waits_once_for_a_token_that_is_about_to_be_refilled() {
     assert_matches!(admit().await, Err(QuotaError::Exceeded { .. }));
     sleep(soon).await;
 
-    // After a 429, it does not wait at all.
-    fixture.will_reject(soon);
-    assert_matches!(admit().await, Err(QuotaError::Exceeded { .. }));
-    assert_eq!(fixture.script().requests.len(), 5);
+    // The next request tells the leader of that 429.
+    fixture.will_approve(0);
+    assert_matches!(admit().await, Ok(_));
+    let told =
+        Vec::from_iter(fixture.script().requests.iter().map(|request| request.recently_rejected.len()));
+    assert_eq!(told, [0, 0, 0, 0, 1]);
     assert_eq!(fixture.batches(), 0);
 }
 

@@ -135,6 +135,7 @@ impl Node {
             session: self.session,
             id: self.last_approval,
             costs: TokensByKey::from([(KEY, cost)]),
+            recently_rejected: Vec::new(),
         }
     }
 
