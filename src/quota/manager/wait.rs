@@ -38,7 +38,6 @@ pub struct PendingAdmission<'a> {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to each waiting request")]
 enum PendingTokens<'a> {
     /// By the actor, except for the charges at these indexes, which are drawn at the commit.
     Reserved(Reservation<Arc<Entry>>, ChargeIndexes),
