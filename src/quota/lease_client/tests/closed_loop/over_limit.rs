@@ -9,6 +9,7 @@ use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
 use super::ordinary_limits::{per, started};
 use super::rig::{Conditions, Dice, End, MS, Request, Rig, SECOND};
 use super::{Spread, per_second};
+use crate::entry::over_limit::recovery_level;
 
 const STICKY: Spread = Spread::Hopping(u32::MAX as u64);
 const CLUSTERS: [(u64, Spread); 6] = [
@@ -301,7 +302,10 @@ fn a_tenant_that_slows_down_to_its_limit_soon_gets_no_more_429s() {
 
             run.rig.run_to(slowed + 11 * SECOND);
 
-            assert_eq!(run.rejected_since(slowed + 2 * SECOND), 0, "{limit:?}, {cluster:?}");
+            // Each 429 leaves a token, and those end the state. How soon depends on where they are left.
+            let recovery_level = recovery_level(&limit, cluster.0).unwrap();
+            assert!(run.rejected_since(slowed) as u64 <= recovery_level, "{limit:?}, {cluster:?}");
+            assert_eq!(run.rejected_since(slowed + 3 * SECOND), 0, "{limit:?}, {cluster:?}");
         }
     }
 }
