@@ -268,8 +268,8 @@ fn wait_table(rows: &[Row<'_>], waits: &Waits) -> String {
 fn wait_explanation(rows: &[Row<'_>]) -> String {
     let hard_cases = rows.iter().filter(|row| !row.tenant.is_under()).count();
     format!(
-        "This load is the hard case: {hard_cases} of {} tenants are near or over a limit. They wait mostly \
-         after a node has failed.\n",
+        "This load is the hard case: {hard_cases} of {} tenants are near or over a limit. Most waits \
+         follow a fault.\n",
         rows.len()
     )
 }
