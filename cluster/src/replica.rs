@@ -47,8 +47,8 @@ mod view_lease;
 mod views;
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,7 +86,6 @@ pub use self::run::PeerQueryError;
 use self::run::{Channels, DirectoryLock, Request};
 use crate::backup::{self, BackupError};
 pub use crate::context::PeerQuery;
-use crate::context::Published;
 pub use crate::context::foreign_nodes::ForeignNode;
 use crate::context::jwks_refresh::JwksRefreshState;
 pub use crate::context::lifecycle::LeaveState;
@@ -95,6 +94,7 @@ pub use crate::context::pending_switch::PendingSwitch;
 pub use crate::context::quorum::Quorum;
 use crate::context::quorum::ViewLease;
 use crate::context::serving::ServingState;
+use crate::context::{Context, Published};
 use crate::credentials::CertificateStatus;
 pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
@@ -128,6 +128,8 @@ pub struct Replica {
     view_lease: Arc<ViewLease>,
     certificate: watch::Receiver<CertificateStatus>,
     requests: mpsc::Sender<Request>,
+    /// For approvals, which are too frequent for `requests`: each of those gets a task.
+    context: Weak<Context>,
     lifecycle: Arc<Lifecycle>,
     serving: Arc<ServingState>,
     jwks_refresh: Arc<JwksRefreshState>,
@@ -220,11 +222,14 @@ impl Replica {
         });
 
         let died = |_| Fatal::Internal("the replica thread exited before it was ready".to_owned());
-        if let Err(reason) = starting.await.map_err(died)? {
-            // The caller may inspect or reuse the data directory at once.
-            drop(over.wait_for(|over| *over).await);
-            return Err(reason);
-        }
+        let context = match starting.await.map_err(died)? {
+            Ok(context) => context,
+            Err(reason) => {
+                // The caller may inspect or reuse the data directory at once.
+                drop(over.wait_for(|over| *over).await);
+                return Err(reason);
+            }
+        };
 
         let replica = Self {
             view: views,
@@ -233,6 +238,7 @@ impl Replica {
             view_lease,
             certificate: certificates,
             requests,
+            context,
             lifecycle,
             serving,
             jwks_refresh,
@@ -652,7 +658,11 @@ impl Replica {
         &self,
         request: ApprovalRequest,
     ) -> impl Future<Output = Result<ApprovalReply, LeaseError>> + Send + 'static {
-        self.send(move |reply| Request::Approve(request, reply))
+        let context = self.context.clone();
+        async move {
+            let context = context.upgrade().ok_or(LeaseError::Unreachable)?;
+            approval_rpc::request(&context, request).await
+        }
     }
 
     /// Notifies the leader that this node will never spend an approval. The message may be lost.

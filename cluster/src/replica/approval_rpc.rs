@@ -14,11 +14,13 @@ use crate::context::slot_requests::{SLOT_QUEUE_MAX, SlotRequest};
 use crate::peer::message::draws::ApprovalResponseV1;
 use crate::peer::message::kind;
 
+/// Runs on a worker, so it must not lock the replicated state. It need not check for the switch, because the
+/// worker has a permit from a published replica.
 pub(super) async fn request(
     context: &Context,
     request: ApprovalRequest,
 ) -> Result<ApprovalReply, LeaseError> {
-    let raft_node = switched_node(context)?;
+    let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
     if raft_node.is_leader() {
         return serve(&raft_node, raft_node.raft_id, request).await;
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use state::PROTOCOL_MAX;
 use state::PROTOCOL_MIN;
 use state::accounts::AccountCommand;
-use state::approvals::{ApprovalId, ApprovalReply, ApprovalRequest};
+use state::approvals::ApprovalId;
 use state::audit::AuditEntry;
 use state::cache_purges::CachePurge;
 use state::calendar::VoterClocks;
@@ -111,7 +111,6 @@ pub(crate) enum Request {
     Register(u128, oneshot::Sender<Result<SessionId, LeaseError>>),
     Ask(LeaseRequest, oneshot::Sender<Result<LeaseResponse, LeaseError>>),
     Draws(DrawReport, ReportPace, oneshot::Sender<Result<(), LeaseError>>),
-    Approve(ApprovalRequest, oneshot::Sender<Result<ApprovalReply, LeaseError>>),
     CancelApproval(SessionId, ApprovalId),
     AccountCommand(AccountCommand, oneshot::Sender<Result<(), LeaseError>>),
     ProposeAccounts(Proposal, oneshot::Sender<Result<CommittedV1, ProposeError>>),
@@ -146,7 +145,7 @@ pub(crate) struct Channels {
     pub pushes: mpsc::Sender<Push>,
     /// The receiver holds the lock until the thread has exited.
     pub keep_lock: oneshot::Sender<DirectoryLock>,
-    pub started: oneshot::Sender<Result<(), Fatal>>,
+    pub started: oneshot::Sender<Result<Weak<Context>, Fatal>>,
 }
 
 /// The thread's main.
@@ -168,7 +167,7 @@ pub(crate) async fn run(world: World, file: Arc<NodeFile>, channels: Channels) {
             return;
         }
     };
-    if started.send(Ok(())).is_err() {
+    if started.send(Ok(Arc::downgrade(&context))).is_err() {
         return;
     }
 
@@ -439,9 +438,6 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::Draws(report, pace, reply) => {
             reply_unless_closed(reply, lease_rpc::report_draws(context, report, pace)).await;
         }
-        Request::Approve(request, reply) => {
-            reply_unless_closed(reply, approval_rpc::request(context, request)).await;
-        }
         Request::CancelApproval(session, id) => approval_rpc::cancel(context, session, id).await,
         Request::AccountCommand(command, reply) => {
             let sent = async { account_rpc::send(context, Proposal::Command(command)).await.map(drop) };
@@ -528,7 +524,6 @@ fn refuse(request: Request) {
         Request::Idempotency(_, reply) => drop(reply.send(Err(ProposeError::NoLeader))),
         Request::Register(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Ask(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
-        Request::Approve(_, reply) => drop(reply.send(Err(LeaseError::Overloaded))),
         Request::Draws(.., reply) | Request::AccountCommand(_, reply) => {
             drop(reply.send(Err(LeaseError::Overloaded)))
         }

@@ -96,13 +96,14 @@ impl Serve for PeerService {
                     .map_err(|error| note(&context, &from, error))?;
             }
 
+            // The large futures are boxed, so that a request for an approval does not allocate and copy them.
             let response = match lane {
                 Lane::Raft | Lane::Heartbeat | Lane::Snapshot => {
-                    let response = consensus(&context, &from, lane, kind, &payload).await;
+                    let response = Box::pin(consensus(&context, &from, lane, kind, &payload)).await;
                     response.map_err(|refused| note(&context, &from, refused))
                 }
                 Lane::Quota => quota(&context, from, kind, &payload).await,
-                Lane::Control => control(&context, from, kind, &payload).await,
+                Lane::Control => Box::pin(control(&context, from, kind, &payload)).await,
                 Lane::Relay => Err(RpcError::RelayLane),
             };
             Ok(response?)
