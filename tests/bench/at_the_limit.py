@@ -74,7 +74,8 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
         cluster = stack.enter_context(readme_cluster(binary, upstream, limit, count))
 
         tenants = Tenants(cluster, count, "round-robin", api_keys=True)
-        spent = count * limit.burst if load > 1 else 0
+        # A fifth more than the burst also spends what is refilled meanwhile, so that the buckets start empty.
+        spent = count * (limit.burst + limit.burst // 5) if load > 1 else 0
         bursts = [tenants.request(number / BURSTS_SENT_PER_S, number % count) for number in range(spent)]
         warm_up = list(tenants.at_random(load * limit.per_s, WARM_UP_S))
         requests = list(tenants.at_random(load * limit.per_s, seconds))
