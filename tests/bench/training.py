@@ -11,16 +11,19 @@ The script fails if a part of the load misses its purpose, or if a node does not
 
 import argparse
 import collections
+import contextlib
 import http.server
 import itertools
 import json
 import os
 import pathlib
+import random
 import subprocess
 import tempfile
 import threading
 import time
 
+from open_loop import Client, Request, random_times
 from rate_limit_service import Grpc
 from workloads import LARGE_BODY_BYTES, REQUEST_HEADERS, api_key, create_api_keys
 
@@ -47,6 +50,7 @@ quotas:
   orders-monthly: {key: tenant, limit: 10000, period: month}
   keys-1000: {key: tenant, limit: 1000/s}
   small: {key: address, limit: 10/s}
+  free-tier: {key: tenant, limit: 10/s}
 routes:
   - {name: plain, match: {path: /plain}, upstream: echo, access: public}
   - {name: busy, match: {path: /busy}, upstream: echo, access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]}
@@ -56,6 +60,7 @@ routes:
   - {name: plan, match: {path: /plan}, upstream: echo, access: {issuers: [dev]}, quotas: [per-hour, daily]}
   - {name: large, match: {path: /large}, upstream: large, access: public}
   - {name: orders, match: {path: /orders}, upstream: echo, access: {api_keys: true}, quotas: [orders-rate, orders-monthly]}
+  - {name: free, match: {path: /free}, upstream: echo, access: {api_keys: true}, quotas: [free-tier, orders-monthly]}
   - {name: small, match: {path: /small}, upstream: echo, access: public, quotas: [small]}
   - {name: seldom, match: {path: /}, upstream: echo, access: {issuers: [dev]}, quotas: [usual]}
 """
@@ -191,6 +196,17 @@ def train_api_keys(nodes: list[Node], count: int) -> None:
     require("billed to API keys", metric(nodes, "quota_settled_total", "orders-monthly", "billed"), 100 * len(keys))
 
 
+def train_approvals(nodes: list[Node], count: int) -> None:
+    """Tenants of `train_api_keys` send twice their `10/s`, so most admissions need the leader's approval."""
+    keys = [f"authorization: Bearer {api_key(number)}" for number in range(max(1, count // 80))]
+    arrivals = random_times(20 * len(keys), max(3, count // 200))
+    ports = itertools.cycle(node.http for node in nodes)
+    with contextlib.closing(Client()) as client:
+        exchanges = client.run(Request(due_s, next(ports), "/free", random.choice(keys)) for due_s in arrivals)
+    require("admitted under 10/s", sum(it.is_admitted for it in exchanges), len(exchanges) // 2)
+    require("rejected under 10/s", sum(it.status == 429 for it in exchanges), len(exchanges) // 10)
+
+
 def train_cluster(nodes, secret, count):
     tokens = [token(secret, number, int(time.time())) for number in range(TENANTS)]
     for node in nodes:
@@ -268,6 +284,7 @@ def main():
             train_calendar_quotas(nodes, secret, options.requests)
             train_busy_tenants(nodes, secret, options.requests)
             train_api_keys(nodes, options.requests)
+            train_approvals(nodes, options.requests)
             train_quota_service(service_port, options.requests)
             train_edge(binary, with_ports(EDGE).replace("BEHIND", str(nodes[0].http)), options.requests)
         for node in nodes:
