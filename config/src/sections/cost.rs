@@ -47,6 +47,11 @@ impl Cost {
         }
     }
 
+    /// Whether only the response reveals the cost.
+    pub fn is_late(&self) -> bool {
+        matches!(self, Self::Late(_) | Self::Metered)
+    }
+
     /// `None` unless the cost is a fixed whole number.
     pub fn to_whole(&self) -> Option<u64> {
         match self {

@@ -5,6 +5,8 @@
 //! configurations then route that same request. Simulated clients only need the result, so a million distinct
 //! paths do not make a million clients.
 
+mod rewritten_paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -75,6 +77,8 @@ pub struct Router<'r> {
     /// The values that routes tell apart.
     hosts: Vec<String>,
     listeners: BTreeSet<&'r str>,
+    /// Those that forward another path than they receive.
+    rewriting_routes: Vec<&'r Route>,
 }
 
 impl<'r> Router<'r> {
@@ -96,6 +100,7 @@ impl<'r> Router<'r> {
                 .collect(),
             hosts: std::iter::once(OTHER_HOST.to_owned()).chain(hosts).collect(),
             listeners: listeners.chain(["http"]).collect(),
+            rewriting_routes: routes.iter().filter(|route| rewritten_paths::rewrites_path(route)).collect(),
         }
     }
 
@@ -129,6 +134,7 @@ impl<'r> Router<'r> {
         let mut request = CompletedRequest { target, listener: "http", address, candidates: BTreeSet::new() };
         let hosts = if host.is_some() { host.as_slice() } else { self.hosts.as_slice() };
         self.choose_origin(&mut request, hosts, entry);
+        self.add_rewriting_candidates(&mut request, entry);
         Ok(request)
     }
 
@@ -319,12 +325,16 @@ fn normalize_host(text: &str) -> Option<String> {
 
 /// Whether it is the logged route, has the logged backend, and forwards at all.
 fn plausibility(route: &Route, entry: &Entry) -> [bool; 3] {
-    let words = |name: &str| format!("-{}-", name.replace(['.', '_'], "-"));
     let has_backend = entry.backend.as_deref().map(words).is_some_and(|backend| {
         let mut upstreams = route.upstreams().map(|name| words(name.as_str()));
         upstreams.any(|upstream| backend.contains(&upstream) || upstream.contains(&backend))
     });
     [entry.route.as_deref() == Some(route.name.as_str()), has_backend, route.upstreams().next().is_some()]
+}
+
+/// A name in a form in which `contains` finds only whole words.
+fn words(name: &str) -> String {
+    format!("-{}-", name.replace(['.', '_'], "-"))
 }
 
 fn api_of_path(uri: &str) -> Option<Api> {

@@ -110,6 +110,46 @@ fn a_request_keeps_its_times_and_the_header_that_its_logged_route_needs() {
     assert!(cases[1].untested.is_empty());
 }
 
+fn envoy_gateway_line(http_route: &str, path: &str) -> String {
+    let line = json!({
+        "start_time": "2027-01-05T12:00:09.349Z", "method": "GET", ":authority": "api.example",
+        "x-envoy-origin-path": path, "response_code": 200, "duration": 2, "upstream_host": "10.1.0.4:80",
+        "route_name": format!("httproute/default/{http_route}/rule/0/match/0/api_example"),
+    });
+    format!("{line}\n")
+}
+
+fn with_rewriting_route(settings: &str) -> String {
+    format!("{SHOP}  - {{name: shop-api, match: {{path: /api}}, upstream: shop, access: public, {settings}}}")
+}
+
+#[test]
+fn a_path_that_envoy_gateway_has_rewritten_leads_to_its_logged_route() {
+    for (rewrite, http_route, path, expected) in [
+        ("strip_prefix: true", "api", "/posts/1?page=2", "shop-api"),
+        ("strip_prefix: true", "api", "/api/posts/1", "shop-api"),
+        ("strip_prefix: true", "posts", "/posts/1", "posts"),
+        ("rewrite: {prefix: /posts}", "api", "/posts/1", "shop-api"),
+    ] {
+        let before = with_rewriting_route(rewrite);
+        let cases = prepare(&[&before], &envoy_gateway_line(http_route, path)).cases;
+
+        assert_eq!(destinations(&cases[0]), [expected], "{rewrite} {http_route} {path}");
+    }
+}
+
+#[test]
+fn a_route_is_not_tested_if_a_rewrite_may_have_hidden_the_real_one() {
+    let before = with_rewriting_route("strip_prefix: true");
+    let after = before.replace("blog, access: public", "shop, access: public");
+
+    for (http_route, is_tested) in [("posts", true), ("website", false)] {
+        let cases = prepare(&[&before, &after], &envoy_gateway_line(http_route, "/posts/1")).cases;
+
+        assert_eq!(cases[1].untested.is_empty(), is_tested, "{http_route}");
+    }
+}
+
 #[test]
 fn a_request_calls_the_model_that_was_tried_first() {
     let before = "

@@ -357,7 +357,7 @@ impl<'c> Change<'c> {
             self.after.quota(charge.quota.as_str()).is_some_and(|it| it.kind() == QuotaKind::Concurrency);
         if self.is_logged && !is_concurrent {
             // The log has what a request cost, but not what it reserved meanwhile.
-            return !matches!(charge.cost, Cost::Late(_) | Cost::Metered);
+            return !charge.cost.is_late();
         }
 
         let is_kept = self.after.route(route.name.as_str()).is_some_and(|it| it.charges.contains(charge));

@@ -99,6 +99,8 @@ impl WholeLog {
 
         notes.extend(log.for_each(&mut |entry| {
             tally.lines += 1;
+            let restored = routers[0].with_sent_path(entry);
+            let entry = restored.as_ref().unwrap_or(entry);
             let request = match LoggedRequest::new(entry, log, routers) {
                 Ok(request) => request,
                 Err(why) => {

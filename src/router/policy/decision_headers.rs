@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use auth::Identity;
 use config::action::{Action, Partition, PartitionBy, Split, SplitOverride};
 use config::flag::Flag;
+use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Quota};
 use config::route::Route;
 use config::upstream::{Balance, HashBy, Upstream};
@@ -70,6 +71,13 @@ impl DecisionHeaders {
             Some((name.parse().ok()?, source))
         });
         Self(replaced.collect())
+    }
+
+    /// Only the headers by which the route's quotas count, and without those that other routes make it remove.
+    pub(crate) fn of_quotas(document: &GatewayConfiguration, route: &Route) -> Self {
+        let quotas = route.charges.iter().filter_map(|charge| document.quota(charge.quota.as_str()));
+        let from_service = route.access.headers_from_service(&document.issuers);
+        Self::compile(route, from_service, quotas.flat_map(counted_headers).collect(), |_| false)
     }
 
     /// Whether a quota counts by a header that is known only after authentication.

@@ -124,6 +124,10 @@ impl RouteExpressions {
     /// # Errors
     /// An expression is invalid.
     pub fn of_route(document: &GatewayConfiguration, route: &Route) -> Result<Option<Self>, RouteError> {
+        // Finding the trusted headers visits every route.
+        if route.expressions().next().is_none() {
+            return Ok(None);
+        }
         let programs = Programs::compile(route.expressions());
         Self::compile(document, route, &programs, &TrustedHeaders::of(document, &programs))
     }

@@ -27,6 +27,8 @@ pub struct Entry {
     pub route: Option<String>,
     /// The name of the backend in ingress-nginx or HAProxy, such as `default-shop-80`.
     pub backend: Option<String>,
+    /// The name of the HTTPRoute in Envoy Gateway, which logs `path` as it has rewritten it.
+    pub http_route: Option<String>,
     pub status: u16,
     /// The problem type, if the gateway itself has rejected it.
     pub reason: Option<String>,

@@ -27,6 +27,8 @@ struct Line {
     #[serde(rename = "x-request-id")]
     request_id: Option<String>,
     upstream_host: Option<String>,
+    /// Such as `httproute/NAMESPACE/NAME/rule/0/match/0/HOST`.
+    route_name: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -64,12 +66,17 @@ pub(super) fn parse(text: &str) -> Option<Entry> {
         method: given(&line.method)?,
         host: line.authority.as_deref().and_then(given),
         path: Some(line.path),
+        http_route: line.route_name.as_deref().and_then(http_route),
         address: client_address(&hops.join(",")),
         status: u16::try_from(line.response_code.value()?).ok()?,
         is_admitted,
         response_time: is_admitted.then_some(ResponseTime { total_ms, headers_ms }),
         ..Entry::default()
     })
+}
+
+fn http_route(route_name: &str) -> Option<String> {
+    route_name.strip_prefix("httproute/")?.split('/').nth(1).map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -61,6 +61,7 @@ pub(super) fn parse(text: &str) -> Option<Entry> {
         address: line.address.and_then(|address| address.parse().ok()),
         route: line.route,
         backend: None,
+        http_route: None,
         status: line.status,
         reason: line.reason,
         is_admitted: line.admitted_us.is_some() || line.upstream_us.is_some(),

@@ -14,7 +14,7 @@ use super::expressions::Failure;
 use super::ledger::{Debit, Ledger, Shortage};
 use super::opening::Opening;
 use super::own_limits::OwnLimits;
-use super::policy::{ChargePolicy, Costs, CredentialChange, Policy, is_reported};
+use super::policy::{ChargePolicy, Costs, CredentialChange, Policy};
 use super::request::{Gap, LoggedRequest};
 use crate::setup::client::KnownRejection;
 use crate::simulate::access_log::{AccessLog, Format};
@@ -175,6 +175,7 @@ impl<'r> Admission<'r> {
 
     fn run_steps(&mut self, passage: &mut Passage<'_, 'r>) -> Result<(), Reason> {
         let request = passage.request;
+        self.check_rules(passage, true)?;
         self.charge(passage, true)?;
 
         // An invalid request has spent only the tokens that are charged before authentication.
@@ -188,7 +189,7 @@ impl<'r> Admission<'r> {
 
         self.authenticate(passage)?;
         self.check_plan_is_known(passage);
-        self.check_rules(passage)?;
+        self.check_rules(passage, false)?;
         self.check_model(passage)?;
         self.charge(passage, false)
     }
@@ -220,9 +221,16 @@ impl<'r> Admission<'r> {
         }
     }
 
-    fn check_rules(&self, passage: &mut Passage<'_, 'r>) -> Result<(), Reason> {
+    /// Checks the rules of one phase.
+    fn check_rules(
+        &self,
+        passage: &mut Passage<'_, 'r>,
+        is_before_authentication: bool,
+    ) -> Result<(), Reason> {
+        let rules = passage.policy.rules.iter();
         let mut relies_on_log = false;
-        for rule in &passage.policy.rules {
+        for rule in rules.filter(|it| it.program.is_rule_before_authentication() == is_before_authentication)
+        {
             match rule.program.check_rule(&self.router.revision.written, passage.request) {
                 Ok(()) => {}
                 Err(Failure::Rejected(rejection)) => {
@@ -373,7 +381,7 @@ impl<'r> Admission<'r> {
         }
 
         let reserved = policy.charge.cost.reservation().and_then(|amount| quota.unit.scale(amount).ok());
-        if is_reported(&policy.charge.cost) {
+        if policy.charge.cost.is_late() {
             let cost = billed(request, policy).ok_or_else(|| Gap::input("the cost", quota.name.as_str()))?;
             return Ok(Debit { quota, bucket, reservation: reserved.unwrap_or(1), cost });
         }

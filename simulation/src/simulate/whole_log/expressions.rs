@@ -19,7 +19,7 @@ use message::redaction::REDACTED;
 use message::rejection::Rejection;
 use router::charging::charges::ChargeTerms;
 use router::policy::decision_headers::AuthResult;
-use router::policy::expressions::{Attributes, ComputedValues, Evaluation, Programs, RouteExpressions};
+use router::policy::expressions::{Attributes, ComputedValues, Evaluation, RouteExpressions};
 
 use super::request::LoggedRequest;
 use crate::simulate::access_log::Format;
@@ -27,8 +27,6 @@ use crate::simulate::access_log::Format;
 /// The expressions of one rule or of one charge.
 pub(super) struct Program {
     expressions: RouteExpressions,
-    /// Whether it must wait for authentication.
-    pub is_late: bool,
     has_credentials: bool,
 }
 
@@ -67,12 +65,13 @@ impl Program {
     }
 
     fn compile(configuration: &GatewayConfiguration, route: &Route) -> Option<Self> {
-        let programs = Programs::compile(route.expressions());
-        let mut compiled = route.expressions().filter_map(|(key, source)| programs.get(key, source).ok());
-        let is_late = compiled.any(|program| program.reads().caller || program.reads().json);
         let expressions =
             RouteExpressions::of_route(configuration, route).expect("the revision was checked")?;
-        Some(Self { expressions, is_late, has_credentials: route.access.credentials().is_some() })
+        Some(Self { expressions, has_credentials: route.access.credentials().is_some() })
+    }
+
+    pub(super) fn is_rule_before_authentication(&self) -> bool {
+        self.expressions.has_early_rules()
     }
 
     pub(super) fn check_rule(

@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use config::access::CredentialAccess;
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
-use config::quota::{Mode, Plan, Quota, QuotaKind};
+use config::quota::{Mode, Plan, Quota};
 use config::route::{Charge, Route};
-use router::charging::phases::is_open_to_strangers;
+use router::charging::phases::early_quotas_of;
 
 use super::expressions::{Program, values_of};
 use crate::revision::Revision;
@@ -77,6 +77,7 @@ impl<'r> Policy<'r> {
             })
         });
 
+        let early = early_quotas_of(configuration, route).expect("the revision was checked");
         let mut charges = Vec::new();
         for charge in &route.charges {
             let Some(quota) = configuration.quota(charge.quota.as_str()) else { continue };
@@ -84,26 +85,20 @@ impl<'r> Policy<'r> {
                 continue;
             }
 
-            let program = Program::of_charge(configuration, route, charge);
-            let is_before_authentication = quota.kind() == QuotaKind::Rate
-                && quota.is_pre_auth()
-                && is_open_to_strangers(route, quota)
-                && !is_reported(&charge.cost)
-                && !program.as_ref().is_some_and(|program| program.is_late);
             let terms = Terms::of(configuration, route, charge);
             let same = first_route.map_or_default(|it| terms.quotas_in(&first.written, it));
             charges.push(ChargePolicy {
                 charge,
                 quota,
-                program,
-                is_before_authentication,
+                program: Program::of_charge(configuration, route, charge),
+                is_before_authentication: early.contains(&quota.name),
                 is_unchanged: same.iter().any(|old| old.name == quota.name)
                     && is_same_quota(first, revision, quota),
                 has_same_cost: same
                     .iter()
                     .any(|old| [&quota.name, quota.original_name()].contains(&&old.name)),
                 billed_as: same.into_iter().find(|old| {
-                    let is_logged = old.period.is_some() || is_reported(&charge.cost);
+                    let is_logged = old.period.is_some() || charge.cost.is_late();
                     is_logged && old.unit == quota.unit && old.exclude_cached == quota.exclude_cached
                 }),
             });
@@ -127,11 +122,6 @@ fn differ_on_route([old, new]: [&Plan; 2], route: &Route, charges: &[ChargePolic
     };
     charges.iter().any(|charge| has_other_limit(charge.quota))
         || (route.meter.is_some() && old.models != new.models)
-}
-
-/// Whether only the response shows a cost.
-pub fn is_reported(cost: &Cost) -> bool {
-    matches!(cost, Cost::Late(_) | Cost::Metered)
 }
 
 /// What decides the cost and the computed key of a charge.

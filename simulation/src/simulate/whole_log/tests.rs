@@ -88,6 +88,27 @@ fn a_change_that_hits_only_a_quiet_minute_names_who_and_when() {
 }
 
 #[test]
+fn a_limit_by_address_waits_for_authentication_if_an_alternative_to_it_must() {
+    let quotas = "reads: {key: address, limit: 20/h}, writes: {key: tenant, limit: 20/h}";
+    let choice = "values: {kind: \"request.method == 'GET' ? 'read' : 'write'\"}, \
+                  quotas: [{by: {value: kind}, quotas: {read: reads, write: writes}}]";
+    let log = burst(0, 30, &rejected(401, "invalid-token")) + &burst(1_000, 10, &json!({}));
+
+    let limited = |settings| report(&[&shop("", ""), &shop(quotas, settings)], &log).newly_rejected;
+
+    assert_eq!([limited("quotas: [reads]"), limited(choice)], [10, 0]);
+}
+
+#[test]
+fn a_rule_with_its_own_response_comes_before_a_limit_by_address() {
+    let rule = "require: {read-only: {expression: \"request.method == 'GET'\", status: 503}}, quotas: [rate]";
+    let after = shop("rate: {key: address, limit: 20/h}", rule);
+    let log = burst(0, 30, &json!({"method": "POST"})) + &burst(1_000, 10, &json!({}));
+
+    assert_eq!(harm(&report(&[&shop("", ""), &after], &log)), ["30 acme 503 read-only"]);
+}
+
+#[test]
 fn requests_are_charged_in_order_of_arrival() {
     let after = shop("rate: {key: tenant, limit: {rate: 1/s, burst: 1}}", "quotas: [rate]");
     // They arrived 2 s apart, and all ended in the same second.
