@@ -4,7 +4,7 @@ use config::quota::Limit;
 use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};
 use state::times::FAILOVER_MAX;
 
-use super::rig::{Conditions, Dice, End, MS, Rig, SECOND, Stream};
+use super::rig::{Conditions, Dice, End, Event, MS, Rig, SECOND, Stream};
 
 const MINUTE: u64 = 60 * SECOND;
 const PER_MINUTE: Limit = Limit { tokens: 200_000, per_ns: MINUTE, burst: 200_000 };
@@ -59,6 +59,36 @@ fn utilization(limit: Limit, reserve: impl Fn(u64, u64) -> u64) -> u64 {
 fn reservations_of_twice_the_cost_can_use_90_percent_of_the_rate() {
     let percent = utilization(PER_MINUTE, |input, output| 2 * (input + output));
     assert!(percent >= 90, "{percent} %");
+}
+
+#[test]
+fn short_responses_within_the_limit_rarely_wait_and_share_the_entries_of_the_ticks() {
+    // given five tenants that each send 30 requests per second under 100/s
+    let mut rig = Rig::new(1, Conditions::NEAR, Limit { tokens: 100, per_ns: SECOND, burst: 100 }, NODES);
+    let mut dice = Dice(7);
+    for _ in 0..35 * 150 {
+        let at = 3 * SECOND + dice.within(0, 35 * SECOND);
+        let stream = Stream { reserved: 1, cost: dice.within(0, 2).min(1), duration_ns: 20 * MS };
+        rig.at(
+            at,
+            Event::Request { node: any_node(&mut dice), key: dice.within(0, 4), stream: Some(stream) },
+        );
+    }
+
+    // when 30 s have passed after a warm-up
+    rig.run_to(8 * SECOND);
+    let (warm_up_requests, warm_up_entries) = (rig.requests.len(), rig.entries);
+    rig.run_to(38 * SECOND + 100 * MS);
+
+    // then under 1 % have waited
+    let requests = &rig.requests[warm_up_requests..];
+    let waited = requests.iter().filter(|request| request.ended_at > request.at).count();
+    let entries_per_s = (rig.entries - warm_up_entries) / 30;
+    assert!(requests.iter().all(|request| request.end == Some(End::Admitted)));
+    assert!(
+        100 * waited < requests.len() && entries_per_s <= 25,
+        "{waited} waits, {entries_per_s} entries/s"
+    );
 }
 
 #[test]
