@@ -141,12 +141,12 @@ fn a_path_that_envoy_gateway_has_rewritten_leads_to_its_logged_route() {
 #[test]
 fn a_route_is_not_tested_if_a_rewrite_may_have_hidden_the_real_one() {
     let before = with_rewriting_route("strip_prefix: true");
-    let after = before.replace("blog, access: public", "shop, access: public");
+    let after = before.replace("blog, access: public", "blog, access: public, timeout: 5s");
 
     for (http_route, is_tested) in [("posts", true), ("website", false)] {
         let cases = prepare(&[&before, &after], &envoy_gateway_line(http_route, "/posts/1")).cases;
 
-        assert_eq!(cases[1].untested.is_empty(), is_tested, "{http_route}");
+        assert_eq!(cases[1].untested.is_empty(), is_tested, "{http_route}: {:?}", cases[1].untested);
     }
 }
 
